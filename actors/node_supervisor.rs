@@ -79,12 +79,12 @@ pub enum StartError {
     #[error(transparent)]
     Policy(#[from] PolicyError),
     /// A child could not be started. The children before it were stopped again.
-    #[error("{child} did not start: {why}")]
+    #[error("{child} did not start: {reason}")]
     Child {
         /// The child.
         child: String,
         /// The child's error.
-        why: String,
+        reason: String,
     },
     /// The supervisor's own supervisor is stopping.
     #[error("the supervisor did not start: {0}")]
@@ -263,12 +263,12 @@ impl Actor for NodeSupervisorActor {
             ended,
         };
         for id in state.logic.pending() {
-            if let Err(why) = state.start_child(&myself, id).await {
+            if let Err(err) = state.start_child(&myself, id).await {
                 let child = state.logic.name(id).to_owned();
                 state.stop_all().await;
                 // If the caller has stopped waiting, the error below has the same text.
-                drop(error_sender.send(StartError::Child { child: child.clone(), why: why.clone() }));
-                return Err(format!("{child} did not start: {why}").into());
+                drop(error_sender.send(StartError::Child { child: child.clone(), reason: err.clone() }));
+                return Err(format!("{child} did not start: {err}").into());
             }
         }
         Ok(state)
@@ -307,7 +307,7 @@ impl Actor for NodeSupervisorActor {
         state: &mut NodeSupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let (actor, exit) = match event {
-            SupervisionEvent::ActorFailed(actor, why) => (actor, Exit::Failed(why.to_string())),
+            SupervisionEvent::ActorFailed(actor, cause) => (actor, Exit::Failed(cause.to_string())),
             SupervisionEvent::ActorTerminated(actor, _, reason) => match reason.as_deref() {
                 // The node never kills an actor that it could stop, so this was a failure.
                 Some("killed" | "actor_task_cancelled") => (actor, Exit::Failed("killed".into())),
@@ -369,12 +369,12 @@ impl NodeSupervisorState {
                 self.restart_timer = Some(timer.abort_handle());
                 Ok(())
             }
-            Verdict::Escalate { stop, why } => {
-                tracing::error!(error = %why, "too many restarts, stopping the node's supervisor");
+            Verdict::Escalate { stop, reason } => {
+                tracing::error!(error = %reason, "too many restarts, stopping the node's supervisor");
                 self.restart_timer.take().inspect(AbortHandle::abort);
                 self.stop_children(&stop).await;
-                self.ended.send_replace(Some(SupervisorExit::TooManyRestarts(why.clone())));
-                Err(Box::new(why))
+                self.ended.send_replace(Some(SupervisorExit::TooManyRestarts(reason.clone())));
+                Err(Box::new(reason))
             }
         }
     }
@@ -384,9 +384,9 @@ impl NodeSupervisorState {
         myself: &ActorRef<NodeSupervisorMsg>,
     ) -> Result<(), ActorProcessingErr> {
         for id in self.logic.pending() {
-            if let Err(why) = self.start_child(myself, id).await {
+            if let Err(err) = self.start_child(myself, id).await {
                 // The children after it stay pending, and start with it after the back-off.
-                return self.handle_exit(myself, id, &Exit::Failed(format!("did not start: {why}"))).await;
+                return self.handle_exit(myself, id, &Exit::Failed(format!("did not start: {err}"))).await;
             }
         }
         Ok(())

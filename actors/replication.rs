@@ -443,8 +443,8 @@ impl Replication {
         body: Bytes,
     ) -> (Reply, LogPosition, Option<Duration>) {
         let Some(replica) = self.parts.replicas.get(partition) else {
-            let why = format!("this node has no replica of {partition}");
-            return (Err(CallError::NoPartition(why)), LogPosition::ZERO, None);
+            let reason = format!("this node has no replica of {partition}");
+            return (Err(CallError::NoPartition(reason)), LogPosition::ZERO, None);
         };
 
         let read_at = self.parts.local.now();

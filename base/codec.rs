@@ -130,7 +130,7 @@ pub fn try_pack_in<T: Serialize>(
     if encoding == Encoding::Positional {
         return try_pack(value, limit);
     }
-    let body = encoding::encode(value).map_err(|why| bincode::ErrorKind::Custom(why.to_string()))?;
+    let body = encoding::encode(value).map_err(|err| bincode::ErrorKind::Custom(err.to_string()))?;
     if body.len() > limit {
         return Err(Box::new(bincode::ErrorKind::SizeLimit));
     }
@@ -239,11 +239,11 @@ impl<'a> Writer<'a> {
     ) -> Result<(), bincode::Error> {
         let start = frame.len();
         let mut writer = Self { frame, remaining: limit };
-        write(&mut writer).map_err(|why| {
+        write(&mut writer).map_err(|err| {
             writer.frame.truncate(start);
-            match *why {
+            match *err {
                 bincode::ErrorKind::Io(_) => Box::new(bincode::ErrorKind::SizeLimit),
-                _ => why,
+                _ => err,
             }
         })
     }

@@ -271,7 +271,7 @@ fn run_rounds<T: Serialize + ToString, E: ToString>(
 fn measure_skew(args: &BenchArgs) -> Result<skew::Figures, Box<dyn Error>> {
     // A wrong path should fail before the run.
     let file = args.plot.as_ref().map(std::fs::File::create).transpose();
-    let file = file.map_err(|why| format!("cannot create the file of --plot: {why}"))?;
+    let file = file.map_err(|err| format!("cannot create the file of --plot: {err}"))?;
 
     let figures = skew::measure(skew::Options { actors: args.actors, rate: args.rate, phase_s: args.phase })?;
     if let Some(mut file) = file {
@@ -395,12 +395,12 @@ pub fn run_child(args: ChildArgs) -> ExitCode {
         .build();
     let ended = match runtime {
         Ok(runtime) => runtime.block_on(child::run(contestant, part, to)),
-        Err(why) => Err(why.into()),
+        Err(err) => Err(err.into()),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            print_error(&format!("the {part} of {contestant}: {why}"));
+        Err(err) => {
+            print_error(&format!("the {part} of {contestant}: {err}"));
             ExitCode::FAILURE
         }
     }

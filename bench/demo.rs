@@ -126,8 +126,8 @@ pub async fn run(options: Options) -> ExitCode {
         // If the receiver is gone, the process is about to exit.
         drop(result_sender.send(demo.run()));
     });
-    if let Err(why) = thread {
-        return exit_code(Err(DemoError::Threads(why)));
+    if let Err(err) = thread {
+        return exit_code(Err(DemoError::Threads(err)));
     }
     tokio::select! {
         outcome = &mut result => exit_code(outcome.unwrap_or(Err(DemoError::Panicked))),
@@ -414,7 +414,7 @@ fn leader(observed: &ObservedCluster) -> &str {
 }
 
 fn to_json(summary: &Summary) -> Result<String, DemoError> {
-    serde_json::to_string_pretty(summary).map_err(|why| DemoError::Unexpected(why.to_string()))
+    serde_json::to_string_pretty(summary).map_err(|err| DemoError::Unexpected(err.to_string()))
 }
 
 fn print_line(what: &str) -> Result<(), DemoError> {

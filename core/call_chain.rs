@@ -245,8 +245,8 @@ mod tests {
     #[test]
     fn the_error_names_the_actors_of_the_cycle_only() {
         assert_eq!(chain(3).check("a/3"), Ok(()));
-        let why = chain(3).check("a/1").unwrap_err().to_string();
-        assert!(why.contains(r#"cycle "a/1" -> "a/2" -> "a/1":"#), "{why}");
+        let reason = chain(3).check("a/1").unwrap_err().to_string();
+        assert!(reason.contains(r#"cycle "a/1" -> "a/2" -> "a/1":"#), "{reason}");
     }
 
     #[test]

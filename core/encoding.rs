@@ -87,8 +87,8 @@ enum PathSegment {
 
 impl Error {
     #[cold]
-    fn new(why: impl Display) -> Self {
-        Self(Box::new(ErrorDetails { path: Vec::new(), why: why.to_string(), duplicate: None }))
+    fn new(reason: impl Display) -> Self {
+        Self(Box::new(ErrorDetails { path: Vec::new(), why: reason.to_string(), duplicate: None }))
     }
 
     /// Name of the field that occurs twice, if that is the reason. See [`resolve_duplicates`].
@@ -116,7 +116,7 @@ impl Error {
 
 impl Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ErrorDetails { path, why, .. } = &*self.0;
+        let ErrorDetails { path, why: reason, .. } = &*self.0;
         for (at, step) in path.iter().rev().enumerate() {
             match step {
                 PathSegment::Field(name) if at == 0 => write!(f, "field {name}")?,
@@ -125,21 +125,21 @@ impl Display for Error {
                 PathSegment::Element(index) => write!(f, "[{index}]")?,
             }
         }
-        write!(f, "{}{why}", if path.is_empty() { "" } else { ": " })
+        write!(f, "{}{reason}", if path.is_empty() { "" } else { ": " })
     }
 }
 
 impl std::error::Error for Error {}
 
 impl serde::ser::Error for Error {
-    fn custom<T: Display>(why: T) -> Self {
-        Self::new(why)
+    fn custom<T: Display>(reason: T) -> Self {
+        Self::new(reason)
     }
 }
 
 impl serde::de::Error for Error {
-    fn custom<T: Display>(why: T) -> Self {
-        Self::new(why)
+    fn custom<T: Display>(reason: T) -> Self {
+        Self::new(reason)
     }
 
     fn duplicate_field(field: &'static str) -> Self {

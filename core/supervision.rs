@@ -76,7 +76,7 @@ impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Normal => f.write_str("stopped normally"),
-            Self::Failed(why) => f.write_str(why),
+            Self::Failed(reason) => f.write_str(reason),
         }
     }
 }
@@ -170,7 +170,7 @@ pub enum Verdict {
         /// Children to stop, the last started first.
         stop: Vec<ChildId>,
         /// Reason of the failure.
-        why: TooManyRestarts,
+        reason: TooManyRestarts,
     },
 }
 
@@ -285,9 +285,9 @@ impl Supervisor {
         }
         let restarts = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
         if restarts >= self.policy.restarts_max {
-            let why =
+            let reason =
                 TooManyRestarts { child: name, exit: exit.clone(), restarts, window: self.policy.window };
-            return Verdict::Escalate { stop: self.handle_stop(), why };
+            return Verdict::Escalate { stop: self.handle_stop(), reason };
         }
 
         self.restarts.push_back(now);
@@ -442,10 +442,10 @@ mod tests {
             supervisor.pending().into_iter().for_each(|child| supervisor.handle_started(now, child));
         }
         let directive = supervisor.handle_exit(at(3000), ChildId(1), &failed());
-        let why =
+        let reason =
             TooManyRestarts { child: "child-1".into(), exit: failed(), restarts: 3, window: policy.window };
-        assert_eq!(why.to_string(), "child-1 ended again after 3 restarts within 10s; last exit: boom");
-        assert_eq!(directive, Verdict::Escalate { stop: ids(&[2, 0]), why });
+        assert_eq!(reason.to_string(), "child-1 ended again after 3 restarts within 10s; last exit: boom");
+        assert_eq!(directive, Verdict::Escalate { stop: ids(&[2, 0]), reason });
         assert_eq!(
             supervisor.handle_exit(at(3001), ChildId(0), &failed()),
             Verdict::Ignore,

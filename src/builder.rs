@@ -523,8 +523,8 @@ impl<C> Builder<C> {
     /// # Ok(()) }
     /// ```
     pub fn renamed_singleton(mut self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Self {
-        if let Err(why) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
-            self.children.singletons.push(Err(why));
+        if let Err(err) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
+            self.children.singletons.push(Err(err));
         }
         self
     }
@@ -857,7 +857,7 @@ impl<C> Builder<C> {
         messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,
     ) -> Self {
         let registered = entity::register(&mut self.application, messages);
-        self.application.problems.extend(registered.err().map(|why| why.to_string()));
+        self.application.problems.extend(registered.err().map(|reason| reason.to_string()));
         self
     }
 

@@ -439,8 +439,8 @@ impl Config {
                     notes.extend(file.notes);
                     Some(file.secret)
                 }
-                Err(why) => {
-                    problems.push(Problem::new(format!("{} {why}", path.display())));
+                Err(err) => {
+                    problems.push(Problem::new(format!("{} {err}", path.display())));
                     None
                 }
             }
@@ -545,9 +545,9 @@ impl Config {
         if !self.caller || has_other_seeds || !self.join.is_empty() || !self.known_nodes.is_empty() {
             return Ok(());
         }
-        let why =
+        let reason =
             "a caller never founds a cluster, so it needs the address of a node; set --join or --known-nodes";
-        Err(ConfigErrors(vec![Problem::new(why.to_owned())]))
+        Err(ConfigErrors(vec![Problem::new(reason.to_owned())]))
     }
 
     /// Checks that a node with an arbiter has the consistency that it needs.

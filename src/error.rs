@@ -243,7 +243,7 @@ fn describe_rejection(text: &String) -> String {
 impl From<LeaderRequestError> for Error {
     fn from(failure: LeaderRequestError) -> Self {
         match failure {
-            LeaderRequestError::Refused(why) => Self::Refused(why),
+            LeaderRequestError::Refused(reason) => Self::Refused(reason),
             LeaderRequestError::NoLeader => Self::NoLeader,
             LeaderRequestError::Timeout => Self::NoAnswer,
         }
@@ -269,34 +269,34 @@ impl Error {
     /// }
     /// assert!(parse("seven").is_err());
     /// ```
-    pub fn rejected(why: impl Display) -> Self {
-        Self::Call(request::CallError::Rejected(why.to_string().into()).into())
+    pub fn rejected(reason: impl Display) -> Self {
+        Self::Call(request::CallError::Rejected(reason.to_string().into()).into())
     }
 
     /// Creates a rejection by the runtime. Callers see it like any other rejection, but a handler that passes it on
     /// doesn't count as having rejected the call itself.
     #[cold]
-    pub(crate) fn refused(why: impl Display) -> Self {
-        Self::Call(reject_reason::refused(why.to_string()).into())
+    pub(crate) fn refused(reason: impl Display) -> Self {
+        Self::Call(reject_reason::refused(reason.to_string()).into())
     }
 
     /// As [`Self::refused`], for a value that is invalid or exceeds a fixed limit. A sent message doesn't wait for a cure.
     #[cold]
-    pub(crate) fn invalid(why: impl Display) -> Self {
-        Self::Call(reject_reason::invalid(why.to_string()).into())
+    pub(crate) fn invalid(reason: impl Display) -> Self {
+        Self::Call(reject_reason::invalid(reason.to_string()).into())
     }
 
     /// As [`Self::refused`], for a fault of the node. Callers see it as a failure.
-    pub(crate) fn unable(why: impl Display) -> Self {
-        let failure = Failure::new(Cause::Refused(RejectReason::Other), why.to_string());
+    pub(crate) fn unable(reason: impl Display) -> Self {
+        let failure = Failure::new(Cause::Refused(RejectReason::Other), reason.to_string());
         Self::Call(request::CallError::WorkerFailed(failure).into())
     }
 
     /// Converts the error of a later step of an operation. `done` describes what the earlier steps have changed.
     pub(crate) fn after(self, done: &str) -> Self {
         let error = self.into_call_error();
-        let why = error.failure().map_or_else(|| error.code(), Failure::reason);
-        Self::failed(format!("{done}, but then: {why}"))
+        let reason = error.failure().map_or_else(|| error.code(), Failure::reason);
+        Self::failed(format!("{done}, but then: {reason}"))
     }
 
     /// True if an application's handler has rejected its message, so that another try would be useless.
@@ -334,9 +334,9 @@ impl Error {
     /// let prices = tokio::net::TcpStream::connect("prices:4000").await.map_err(Error::failed)?;
     /// # Ok(()) }
     /// ```
-    pub fn failed(why: impl Display) -> Self {
+    pub fn failed(reason: impl Display) -> Self {
         sources::forget();
-        Self::Call(request::CallError::WorkerFailed(why.to_string().into()).into())
+        Self::Call(request::CallError::WorkerFailed(reason.to_string().into()).into())
     }
 
     /// Creates the error that [`Child::start`](crate::Child::start) returns if the child should not run. The child's
@@ -414,7 +414,7 @@ impl Error {
                 waits || failure.is_safe_to_retry()
             }
             Self::Handler(handler) => handler.is_unavailable(),
-            Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
+            Self::Route(reason) => matches!(reason, RouteError::NoPlan | RouteError::NoPrimary(_)),
             Self::NoLeader
             | Self::ArbiterAway { .. }
             | Self::Lost(_)
@@ -424,8 +424,8 @@ impl Error {
             | Self::NotRunning(_)
             | Self::IndexNotReady(_)
             | Self::Restoring => true,
-            Self::Refused(why) => matches!(
-                why,
+            Self::Refused(reason) => matches!(
+                reason,
                 AskError::NotLeader { .. }
                     | AskError::TooFewNodes { .. }
                     | AskError::SettingChanging

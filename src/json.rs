@@ -179,7 +179,7 @@ impl JsonInterface {
         for (at, route) in self.routes.iter().enumerate() {
             let path = route.path();
             Kind::new(route.name)
-                .map_err(|why| Error::Registration(format!("the route {path} is invalid: {why}")))?;
+                .map_err(|err| Error::Registration(format!("the route {path} is invalid: {err}")))?;
             if self.routes[..at].iter().any(|other| other.path() == path) {
                 return Err(Error::Registration(format!("the route {path} is registered twice")));
             }

@@ -67,7 +67,7 @@ impl Limit {
 
     /// Returns the mistake in a limit with this name.
     pub(crate) fn check(&self, name: &str) -> Result<(), String> {
-        Kind::new(name).map_err(|why| format!("the limit {name:?} has an invalid name: {why}"))?;
+        Kind::new(name).map_err(|err| format!("the limit {name:?} has an invalid name: {err}"))?;
         if self.size.concurrent == 0 || self.size.per_tenant == Some(0) {
             return Err(format!("the limit {name:?} needs at least one permit, also for each tenant"));
         }

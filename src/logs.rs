@@ -60,8 +60,8 @@ pub enum LogError {
 
 impl From<LogError> for crate::Error {
     /// Converts as `?` in a method converts any other error.
-    fn from(why: LogError) -> Self {
-        Self::failed(why)
+    fn from(err: LogError) -> Self {
+        Self::failed(err)
     }
 }
 
@@ -79,10 +79,10 @@ impl From<LogError> for crate::Error {
 /// The filter is invalid, or the process already has a `tracing` subscriber.
 pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
     #[cfg(feature = "otlp")]
-    let exporter = crate::telemetry::otlp_layer().map_err(|why| why.to_string());
+    let exporter = crate::telemetry::otlp_layer().map_err(|reason| reason.to_string());
     #[cfg(not(feature = "otlp"))]
     let exporter = Ok::<Option<tracing_subscriber::layer::Identity>, String>(None);
-    let (exporter, export_error) = exporter.map_or_else(|why| (None, Some(why)), |layer| (layer, None));
+    let (exporter, export_error) = exporter.map_or_else(|reason| (None, Some(reason)), |layer| (layer, None));
 
     let spans = if exporter.is_some() { "tumen::trace=trace," } else { "" };
     let directives = Directives::read(&format!("{spans}{filter}"));
@@ -151,7 +151,7 @@ fn change(edit: impl FnOnce(&Directives) -> Result<Directives, LogError>) -> Res
     let mut current = levels.current.lock();
     let edited = edit(&current)?;
     let parsed = edited.parse()?;
-    levels.handle.reload(parsed).map_err(|why| LogError::Filter(why.to_string()))?;
+    levels.handle.reload(parsed).map_err(|err| LogError::Filter(err.to_string()))?;
     *current = edited;
     drop(current);
     filter()

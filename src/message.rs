@@ -243,7 +243,7 @@ fn positional_body(
 ) -> Result<Bytes, EncodeError> {
     let mut buffer = POSITIONAL_BUFFER.take().unwrap_or_default();
     buffer.clear();
-    write(&mut buffer).map_err(|why| EncodeError::Unwritable(why.to_string()))?;
+    write(&mut buffer).map_err(|err| EncodeError::Unwritable(err.to_string()))?;
     if buffer.len() > COPIED_LEN_MAX {
         return checked(Ok(buffer.freeze()));
     }
@@ -258,7 +258,7 @@ fn checked(body: Result<Bytes, encoding::Error>) -> Result<Bytes, EncodeError> {
     match body {
         Ok(body) if body.len() > BODY_LEN_MAX => Err(EncodeError::TooLong(body.len())),
         Ok(body) => Ok(body),
-        Err(why) => Err(EncodeError::Unwritable(why.to_string())),
+        Err(err) => Err(EncodeError::Unwritable(err.to_string())),
     }
 }
 
@@ -276,19 +276,19 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], encoding: Encoding) -> R
 pub(crate) fn decode_message<M: Message>(body: &[u8], encoding: Encoding) -> Result<M, CallError> {
     match decode(body, encoding) {
         Ok(message) => Ok(message),
-        Err(why) => Err(unreadable_message(M::name(), &why)),
+        Err(err) => Err(unreadable_message(M::name(), &err)),
     }
 }
 
 /// The answer to a message that its receiver can't decode.
 #[cold]
-pub(crate) fn unreadable_message(name: &str, why: &encoding::Error) -> CallError {
-    RejectReason::UnreadableMessage.error(format!("the message {name:?} cannot be read: {why}"))
+pub(crate) fn unreadable_message(name: &str, err: &encoding::Error) -> CallError {
+    RejectReason::UnreadableMessage.error(format!("the message {name:?} cannot be read: {err}"))
 }
 
 /// Returns the encoded result of a handler as the reply to the message with this name. The handler has already carried out the
 /// message, so a result that cannot be encoded is not a rejection.
 #[inline]
 pub(crate) fn reply_to(name: &str, encoded: Result<Bytes, EncodeError>) -> Reply {
-    encoded.map_err(|why| CallError::WorkerFailed(format!("the reply to {name:?} {why}").into()))
+    encoded.map_err(|err| CallError::WorkerFailed(format!("the reply to {name:?} {err}").into()))
 }

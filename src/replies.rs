@@ -55,7 +55,7 @@ impl<R> ReplyTo<R> {
         R: Serialize,
     {
         let reply = encode(&value, self.encoding)
-            .map_err(|why| CallError::WorkerFailed(format!("the reply {why}").into()));
+            .map_err(|err| CallError::WorkerFailed(format!("the reply {err}").into()));
         drop(value);
         let is_encoded = reply.is_ok();
         self.kept.send(reply) && is_encoded
@@ -183,7 +183,7 @@ impl Replies {
         match result {
             Ok(_) if self.is_for_cast => Ok(Bytes::new()),
             Ok(value) => way.send(value),
-            Err(why) => Err(for_caller(why, has_memory)),
+            Err(err) => Err(for_caller(err, has_memory)),
         }
     }
 
@@ -243,6 +243,6 @@ fn is_passed_on(error: &CallError) -> bool {
 pub(crate) const fn failure_of<T>(result: &Result<T>) -> Option<&Error> {
     match result {
         Ok(_) | Err(Error::ReplyLater) => None,
-        Err(why) => Some(why),
+        Err(err) => Some(err),
     }
 }

@@ -227,20 +227,20 @@ impl Admin<'_> {
             let (one, failed) = match self.node.kv_data().import_entries(&partition.entries, overwrite).await
             {
                 Ok(one) => (one, None),
-                Err(FailedImport { done, why }) => (done, Some(why)),
+                Err(FailedImport { done, why: reason }) => (done, Some(reason)),
             };
             done.written += one.written;
             done.overwritten += one.overwritten;
             done.changed |= one.changed;
 
             match failed {
-                Some(why) if done.changed => {
+                Some(reason) if done.changed => {
                     let written = done.written;
                     return Err(Error::failed(format!(
-                        "{written} keys were written before this error: {why}"
+                        "{written} keys were written before this error: {reason}"
                     )));
                 }
-                Some(why) => return Err(why),
+                Some(reason) => return Err(reason),
                 None => {}
             }
         }

@@ -29,7 +29,7 @@ impl StoredState<'_> {
             Encoding::Positional => encoding::decode_positional(self.bytes),
             Encoding::Named => decode_former(self.bytes),
         };
-        read.map_err(|why| Error::rejected(why.to_string()))
+        read.map_err(|err| Error::rejected(err.to_string()))
     }
 
     /// Returns the stored bytes, for workers with their own encoding.
@@ -70,8 +70,8 @@ pub(crate) fn decode_state<T: Serialize + DeserializeOwned>(
 ) -> Result<(T, Reading), encoding::Error> {
     let (read, has_duplicates) = match encoding::decode_reporting_skipped(bytes) {
         Ok(read) => (read, false),
-        Err(why) => {
-            (encoding::decode_reporting_skipped(&resolve(bytes, why, encoding::rewrite::<T>)?)?, true)
+        Err(err) => {
+            (encoding::decode_reporting_skipped(&resolve(bytes, err, encoding::rewrite::<T>)?)?, true)
         }
     };
     let reading = Reading { has_duplicates, ..Reading::of(&read) };
@@ -81,16 +81,16 @@ pub(crate) fn decode_state<T: Serialize + DeserializeOwned>(
 /// As [`decode_state`], for a type that may not implement `Serialize`.
 fn decode_former<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, encoding::Error> {
     let check = |bytes: &[u8]| encoding::decode::<T>(bytes).map(|_| Vec::new());
-    encoding::decode(bytes).or_else(|why| encoding::decode(&resolve(bytes, why, check)?))
+    encoding::decode(bytes).or_else(|err| encoding::decode(&resolve(bytes, err, check)?))
 }
 
 #[cold]
 fn resolve(
     bytes: &[u8],
-    why: encoding::Error,
+    err: encoding::Error,
     rewrite: encoding::Rewrite,
 ) -> Result<Vec<u8>, encoding::Error> {
-    why.duplicate().and_then(|_| encoding::resolve_duplicates(bytes, rewrite)).ok_or(why)
+    err.duplicate().and_then(|_| encoding::resolve_duplicates(bytes, rewrite)).ok_or(err)
 }
 
 thread_local! {
@@ -122,9 +122,9 @@ pub(crate) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T
 /// Default implementation of `snapshot`.
 pub(crate) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
     match ENCODING.get() {
-        Encoding::Positional => codec::encode_state(worker).map_err(|why| Error::rejected(why.to_string())),
+        Encoding::Positional => codec::encode_state(worker).map_err(|err| Error::rejected(err.to_string())),
         Encoding::Named => {
-            let bytes = encoding::encode(worker).map_err(|why| Error::rejected(why.to_string()))?;
+            let bytes = encoding::encode(worker).map_err(|err| Error::rejected(err.to_string()))?;
             if bytes.len() > STATE_LEN_MAX {
                 let len = bytes.len();
                 return Err(Error::rejected(format!(
@@ -146,7 +146,7 @@ pub(crate) fn restore<W: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Resul
             worker
         }),
     };
-    read.map_err(|why| Error::rejected(why.to_string()))
+    read.map_err(|err| Error::rejected(err.to_string()))
 }
 
 #[cfg(test)]
@@ -244,11 +244,11 @@ mod tests {
             // The version is always written. Without it the state would be read as the first version.
             assert_eq!(split.write_state(encoding), Ok(stored::<Split>(&expected, Encoding::Named)));
         }
-        let why = machine::<First>()
+        let reason = machine::<First>()
             .read_state(&stored::<Split>(&Split::default(), Encoding::Named))
             .unwrap_err()
             .to_string();
-        assert!(why.contains("STATE_VERSION 2") && why.contains("newer version"), "{why}");
+        assert!(reason.contains("STATE_VERSION 2") && reason.contains("newer version"), "{reason}");
     }
 
     #[test]

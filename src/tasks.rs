@@ -26,22 +26,22 @@ pub use tumen_core::names::children::jobs::JobForm;
 pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
     match result {
         Ok(()) | Err(Error::StreamClosed) => Ok(()),
-        Err(why) => {
-            sources::log(&why, "task");
-            Err(Failure { text: sources::own_text(&why), is_runtime_rejection: why.is_passing() })
+        Err(err) => {
+            sources::log(&err, "task");
+            Err(Failure { text: sources::own_text(&err), is_runtime_rejection: err.is_passing() })
         }
     }
 }
 
 /// Converts the error of a linked ractor actor.
-pub(crate) fn failure_of_actor(why: &ActorProcessingErr) -> Failure {
-    Failure { text: why.to_string(), is_runtime_rejection: why.downcast_ref().is_some_and(Error::is_passing) }
+pub(crate) fn failure_of_actor(err: &ActorProcessingErr) -> Failure {
+    Failure { text: err.to_string(), is_runtime_rejection: err.downcast_ref().is_some_and(Error::is_passing) }
 }
 
 /// Returns the error for a ractor actor that was not started. A rejection by the runtime in its `pre_start` stays safe
 /// to retry.
-pub(crate) fn not_spawned(why: &SpawnError, text: String) -> Error {
-    match why {
+pub(crate) fn not_spawned(err: &SpawnError, text: String) -> Error {
+    match err {
         SpawnError::Failed(failure) if failure.is_runtime_rejection => Error::NotRunning(text),
         _ => Error::refused(text),
     }
@@ -130,7 +130,7 @@ macro_rules! task_methods {
             $(self.$check("a task")?;)?
             let task = Box::pin(async move { $crate::tasks::outcome(task.await) });
             let spawned = self.$($spawner).+.spawn(name, watchdog, task);
-            spawned.map_err(|why| $crate::Error::refused(format!("the task {name:.255} was not started: {why}")))
+            spawned.map_err(|err| $crate::Error::refused(format!("the task {name:.255} was not started: {err}")))
         }
 
         /// Returns a reference that a task can use to call this instance of the actor. The reference never reaches a
@@ -191,9 +191,9 @@ macro_rules! link_methods {
             let read_error = $crate::tasks::failure_of_actor;
             match self.spawner.spawn_actor(name, None, actor, arguments, false, read_error).await {
                 Ok(linked) => Ok(linked.actor),
-                Err(why) => {
-                    let text = format!("the actor {name:.255} was not started: {why}");
-                    Err($crate::tasks::not_spawned(&why, text))
+                Err(err) => {
+                    let text = format!("the actor {name:.255} was not started: {err}");
+                    Err($crate::tasks::not_spawned(&err, text))
                 }
             }
         }

@@ -72,9 +72,9 @@ fn utf_8(bytes: Vec<u8>) -> Result<String, TextError> {
     }
     match String::from_utf8(bytes) {
         Ok(text) => Ok(text.strip_prefix(BYTE_ORDER_MARK).map(str::to_owned).unwrap_or(text)),
-        Err(why) => {
-            let valid = why.utf8_error().valid_up_to();
-            let line = 1 + why.as_bytes()[..valid].iter().filter(|byte| **byte == b'\n').count();
+        Err(err) => {
+            let valid = err.utf8_error().valid_up_to();
+            let line = 1 + err.as_bytes()[..valid].iter().filter(|byte| **byte == b'\n').count();
             Err(TextError::DamagedUtf8 { line })
         }
     }

@@ -99,12 +99,12 @@ impl Timers {
         handler: AnyHandler,
         limit: Option<&'static str>,
     ) -> Result<()> {
-        let refused = |why: &str| Error::refused(format!("the timer {name:?} was not set: {why}"));
+        let refused = |err: &str| Error::refused(format!("the timer {name:?} was not set: {err}"));
         if matches!(schedule, Schedule::Every(Duration::ZERO)) {
             return Err(refused("its period is zero"));
         }
 
-        let body = body.map_err(|why| refused(&format!("its message {why}")))?;
+        let body = body.map_err(|err| refused(&format!("its message {err}")))?;
         let Some(delay) = schedule.next_delay(None) else {
             // All dates of its cron expression have passed.
             self.cancel(name);

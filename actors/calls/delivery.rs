@@ -417,8 +417,8 @@ impl Delivery {
             WITH_HEADER => CallHeader::unwrap(&mut self.body),
             older => old_header::unwrap(older, &mut self.body),
         };
-        let (message, header) = unwrapped.map_err(|why| {
-            refused(format!("the receiver's node can't read the call, so it did not run: {why}"))
+        let (message, header) = unwrapped.map_err(|err| {
+            refused(format!("the receiver's node can't read the call, so it did not run: {err}"))
         })?;
         self.message = message;
         self.set_header(header);

@@ -33,13 +33,13 @@ pub enum MachineError {
 
 impl MachineError {
     /// Wraps the error of a decoder, which may be the application's.
-    pub fn unreadable(why: impl Display) -> Self {
-        Self::Unreadable(why.to_string())
+    pub fn unreadable(reason: impl Display) -> Self {
+        Self::Unreadable(reason.to_string())
     }
 
     /// Wraps the error of an encoder, which may be the application's.
-    pub fn unwritable(why: impl Display) -> Self {
-        Self::Unwritable(why.to_string())
+    pub fn unwritable(reason: impl Display) -> Self {
+        Self::Unwritable(reason.to_string())
     }
 }
 

@@ -629,7 +629,7 @@ fn answer_loss_requests(state: &mut AssignmentCoordinatorState) {
         for waiting in state.waiting.extract_if(.., |waiting| is_for(&waiting.condition)) {
             let answer = match &outcome {
                 LossOutcome::Accepted(accepted) => Ok(ClusterReply::LossAccepted(accepted.clone())),
-                LossOutcome::Refused(why) => Err(why.clone()),
+                LossOutcome::Refused(reason) => Err(reason.clone()),
                 // Dropping the request without a response tells the caller that the outcome is unknown.
                 LossOutcome::Unknown => continue,
             };
@@ -666,10 +666,10 @@ fn answer_lease_changes(state: &mut AssignmentCoordinatorState) {
 
 /// Responds to the requests whose setting was rejected.
 fn answer_refused_settings(state: &mut AssignmentCoordinatorState) {
-    let Some(why) = state.coordinator.take_setting_failure() else { return };
-    tracing::warn!(error = %why, "cluster setting not changed");
+    let Some(reason) = state.coordinator.take_setting_failure() else { return };
+    tracing::warn!(error = %reason, "cluster setting not changed");
     for waiting in state.waiting.extract_if(.., |waiting| matches!(waiting.condition, WaitCondition::Set)) {
-        drop(waiting.reply_to.send(Err(why.clone())));
+        drop(waiting.reply_to.send(Err(reason.clone())));
     }
 }
 

@@ -176,7 +176,7 @@ impl Actor for Consensus {
                 state.stop().await;
                 let _ = done.send(());
             }
-            ConsensusMsg::Failed { why } => return Err(state.fail(why).await),
+            ConsensusMsg::Failed { reason } => return Err(state.fail(reason).await),
             other => state.handle_election(other),
         }
         Ok(())
@@ -253,11 +253,11 @@ impl ConsensusState {
         self.handle.shared.publish_idle();
     }
 
-    async fn fail(&mut self, why: String) -> ActorProcessingErr {
-        tracing::error!(error = why, "Raft node failed");
-        self.handle.shared.published.metrics.send_modify(|shown| shown.failure = Some(why.clone()));
+    async fn fail(&mut self, reason: String) -> ActorProcessingErr {
+        tracing::error!(error = reason, "Raft node failed");
+        self.handle.shared.published.metrics.send_modify(|shown| shown.failure = Some(reason.clone()));
         self.stop().await;
-        why.into()
+        reason.into()
     }
 
     /// Passes an event to the election's state machine, and performs the resulting actions.

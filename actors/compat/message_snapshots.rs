@@ -94,7 +94,7 @@ impl Cuts {
             Ok(Outcome::Reply(reply)) => {
                 partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }]);
             }
-            Err(why) => partition.log.finish_reads(vec![Answer { delivery, reply: Err(why) }]),
+            Err(err) => partition.log.finish_reads(vec![Answer { delivery, reply: Err(err) }]),
         }
     }
 

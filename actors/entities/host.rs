@@ -150,7 +150,7 @@ impl EntityHost {
             if self.may_begin_timers() && !self.lanes.crowded_kinds().contains(&kind) {
                 match self.activate(record.id(), kind) {
                     Ok(place) => self.advance(place, true),
-                    Err(why) => self.postpone_reminder(&record, &why),
+                    Err(err) => self.postpone_reminder(&record, &err),
                 }
             }
         }

@@ -109,22 +109,22 @@ impl Partition {
     }
 
     /// Rejects a call, unless it is a retry of a call that was already carried out.
-    pub(super) fn reject(&self, mut delivery: Delivery, why: CallError) {
+    pub(super) fn reject(&self, mut delivery: Delivery, err: CallError) {
         let mut log = self.lock_log();
         let begun = log.begin(&mut delivery).inspect(|()| log.abandon(&delivery));
         drop(log);
         match begun {
-            Ok(()) => delivery.reply(Err(why)),
+            Ok(()) => delivery.reply(Err(err)),
             Err(outcome) => delivery.send_outcome(outcome),
         }
     }
 
     /// Rejects the partition's first entity while the cluster can't replicate entities.
     pub(super) fn check_first_entity(&self) -> Result<(), CallError> {
-        if let Some(why) = self.router.routing_table().entity_obstacle()
+        if let Some(reason) = self.router.routing_table().entity_obstacle()
             && self.records.read().stored_len(Part::Entities) == 0
         {
-            return Err(refused(why));
+            return Err(refused(reason));
         }
         Ok(())
     }

@@ -15,6 +15,6 @@ pub(crate) fn malformed() -> CallError {
 
 pub(crate) fn encode_reply(value: &impl Serialize) -> Reply {
     let mut bytes = BytesMut::new();
-    codec::encode_body_into(value, &mut bytes).map_err(|why| refused(why.to_string()))?;
+    codec::encode_body_into(value, &mut bytes).map_err(|err| refused(err.to_string()))?;
     Ok(bytes.freeze())
 }

@@ -124,7 +124,7 @@ impl Registry {
             // Catch panics, which would abort a batch halfway although it has casts for other actors.
             match catch_unwind(AssertUnwindSafe(|| convert(&delivery))) {
                 Ok(Ok(converted)) => entrance.deliver(delivery, converted),
-                Ok(Err(why)) => delivery.reply(Err(why)),
+                Ok(Err(reason)) => delivery.reply(Err(reason)),
                 Err(_) => delivery
                     .reply(Err(CallError::WorkerFailed("the conversion of the message panicked".into()))),
             }
@@ -360,11 +360,11 @@ impl RegistryActor {
         Self { registry, follower }
     }
 
-    fn record_failure(&self, id: ActorId, why: &str) {
+    fn record_failure(&self, id: ActorId, reason: &str) {
         let RegistryParts { monitored, actors, lease_guard, .. } = &*self.registry.shared;
         let number = monitored.get(&id).and_then(|entry| entry.1.first().copied());
         if let Some(actor) = number.and_then(|number| actors.watched_name(number)) {
-            lease_guard.actor_tracker().record_failure(&actor, why);
+            lease_guard.actor_tracker().record_failure(&actor, reason);
         }
     }
 
@@ -384,8 +384,8 @@ impl RegistryActor {
     fn release(&self, name: Name, actor: u64, reason: Reason) {
         let registry = self.registry.clone();
         task::spawn(async move {
-            if let Err(why) = registry.send_release(&name, actor, reason, RELEASE_WITHIN).await {
-                tracing::debug!(%name, error = %why, "name not released yet, its directory releases it later");
+            if let Err(err) = registry.send_release(&name, actor, reason, RELEASE_WITHIN).await {
+                tracing::debug!(%name, error = %err, "name not released yet, its directory releases it later");
             }
         });
     }
@@ -435,8 +435,8 @@ impl Actor for RegistryActor {
         event: SupervisionEvent,
         _: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        if let SupervisionEvent::ActorFailed(actor, why) = &event {
-            self.record_failure(actor.get_id(), &why.to_string());
+        if let SupervisionEvent::ActorFailed(actor, cause) = &event {
+            self.record_failure(actor.get_id(), &cause.to_string());
         }
         if let Some((id, reason)) = exit_reason(event) {
             self.handle_ended(id, &reason);
@@ -448,10 +448,10 @@ impl Actor for RegistryActor {
 /// Returns the actor's exit reason, if the event reports one.
 fn exit_reason(event: SupervisionEvent) -> Option<(ActorId, Reason)> {
     match event {
-        SupervisionEvent::ActorFailed(actor, why) => Some((actor.get_id(), Reason::Crashed(why.to_string()))),
+        SupervisionEvent::ActorFailed(actor, cause) => Some((actor.get_id(), Reason::Crashed(cause.to_string()))),
         SupervisionEvent::ActorTerminated(actor, _, reason) => {
             let reason = match reason.as_deref() {
-                Some(why @ ("killed" | "actor_task_cancelled")) => Reason::Crashed(format!("it was {why}")),
+                Some(cause @ ("killed" | "actor_task_cancelled")) => Reason::Crashed(format!("it was {cause}")),
                 Some(_) | None => Reason::Normal,
             };
             Some((actor.get_id(), reason))

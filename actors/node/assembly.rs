@@ -141,7 +141,7 @@ async fn connect(
     let used_up: TransportFactory = Box::new(|_| unreachable!("a node creates one transport"));
     let create_transport = std::mem::replace(&mut settings.connect, used_up);
     let connecting = create_transport(Arc::clone(&greet));
-    let transport = connecting.await.map_err(|why| StartError::Transport(why.to_string()))?.with_relay(greet);
+    let transport = connecting.await.map_err(|err| StartError::Transport(err.to_string()))?.with_relay(greet);
 
     let raft = CurrentRaftNode::start(
         store,

@@ -122,10 +122,10 @@ impl Lifecycle {
 
     /// Shuts this node down because of a permanent failure. Its actors stop, and callers that are waiting for the node
     /// to exit receive the reason. Other nodes take over once its lease has expired.
-    pub(crate) async fn fail(&self, why: String) {
-        tracing::error!(node = %self.id, error = why, "node failed permanently, stopping");
+    pub(crate) async fn fail(&self, reason: String) {
+        tracing::error!(node = %self.id, error = reason, "node failed permanently, stopping");
         // Only the first reason is stored.
-        let _ = self.failure.set(why);
+        let _ = self.failure.set(reason);
         self.close_workers();
         self.stop_actors().await;
     }
@@ -137,15 +137,15 @@ impl Lifecycle {
 
     /// Like [`Self::fail`], but on a separate task. Use this if the shutdown would abort the caller, or the caller must
     /// respond first.
-    pub(crate) fn spawn_fail(self: &Arc<Self>, why: String) {
+    pub(crate) fn spawn_fail(self: &Arc<Self>, reason: String) {
         let lifecycle = Arc::clone(self);
-        task::spawn_on(&self.runtime, async move { lifecycle.fail(why).await });
+        task::spawn_on(&self.runtime, async move { lifecycle.fail(reason).await });
     }
 
     /// As [`Self::fail`]. The node must be started again.
-    pub(crate) async fn fail_and_restart(&self, why: String) {
+    pub(crate) async fn fail_and_restart(&self, reason: String) {
         self.needs_restart.store(true, Ordering::Release);
-        self.fail(why).await;
+        self.fail(reason).await;
     }
 
     /// Returns true if this node has shut down in order to be restarted.

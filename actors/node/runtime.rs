@@ -402,12 +402,12 @@ impl Runtime {
     pub fn ended(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             let ended = self.parts.lifecycle.actors_ended().await?;
-            if let Some(why) = self.parts.lifecycle.failure() {
-                return Some(why.clone());
+            if let Some(reason) = self.parts.lifecycle.failure() {
+                return Some(reason.clone());
             }
             match ended {
                 SupervisorExit::Stopped { .. } => None,
-                SupervisorExit::TooManyRestarts(why) => Some(why.to_string()),
+                SupervisorExit::TooManyRestarts(reason) => Some(reason.to_string()),
                 SupervisorExit::Killed => Some("the node's supervisor was killed".to_owned()),
             }
         })
@@ -488,9 +488,9 @@ impl Runtime {
     }
 
     /// Shuts the node down because of a permanent failure. Other nodes take over once its lease has expired.
-    pub fn fail(&self, why: String) -> BoxFuture<'_, ()> {
+    pub fn fail(&self, reason: String) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.parts.lifecycle.fail(why).await;
+            self.parts.lifecycle.fail(reason).await;
         })
     }
 

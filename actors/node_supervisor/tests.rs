@@ -170,8 +170,8 @@ async fn too_many_failures_stop_everything_with_the_reason() {
         assert_eq!(diary.lines(1).await, ["+b"]);
     }
     diary.actor("b").cast(Order::Fail).unwrap();
-    let SupervisorExit::TooManyRestarts(why) = supervisor.ended().await else { panic!("it gives up") };
-    assert_eq!((&*why.child, why.restarts, why.exit), ("b", 2, Exit::Failed("as ordered".into())));
+    let SupervisorExit::TooManyRestarts(reason) = supervisor.ended().await else { panic!("it gives up") };
+    assert_eq!((&*reason.child, reason.restarts, reason.exit), ("b", 2, Exit::Failed("as ordered".into())));
     assert_eq!(diary.take(), ["-a"]);
     assert!(diary.all_stopped());
     assert!(matches!(supervisor.stop().await, SupervisorExit::TooManyRestarts(_)), "it has ended already");

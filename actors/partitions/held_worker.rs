@@ -74,9 +74,9 @@ impl HeldWorker {
     }
 
     fn refusal(&self) -> CallError {
-        let Self { kind, why, .. } = self;
+        let Self { kind, why: reason, .. } = self;
         CallError::Rejected(
-            format!("{kind} does not run yet: {why}; nothing changed; retry after the deploy").into(),
+            format!("{kind} does not run yet: {reason}; nothing changed; retry after the deploy").into(),
         )
     }
 }

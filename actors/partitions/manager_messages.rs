@@ -38,14 +38,14 @@ pub enum PartitionManagerMsg {
         /// Its kind.
         kind: Kind,
         /// The last error.
-        why: String,
+        reason: String,
     },
     /// An actor couldn't be started. ractor doesn't notify a supervisor about a child that exits before it has started.
     WorkerNotStarted {
         /// Actor of the worker.
         actor: ActorId,
         /// Reason for the failure.
-        why: String,
+        reason: String,
     },
     /// The wait after a failure is over. The manager restarts the partition's workers if this node still has to serve
     /// it.

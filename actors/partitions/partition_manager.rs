@@ -250,10 +250,10 @@ impl PartitionManager {
                     Arc::clone(&waiting),
                     &supervised,
                 ),
-                Some(why) => {
+                Some(reason) => {
                     let worker = HeldWorker {
                         kind: kind.name.clone(),
-                        why,
+                        why: reason,
                         receiver,
                         waiting: Arc::clone(&waiting),
                         has_sessions,
@@ -454,7 +454,7 @@ impl PartitionManager {
         myself: &ActorRef<PartitionManagerMsg>,
         state: &mut PartitionManagerState,
         actor: ActorId,
-        why: String,
+        reason: String,
     ) {
         let Some(partition) = state.by_actor.remove(&actor) else { return };
         let Some(running) = state.running.get_mut(&partition) else { return };
@@ -463,11 +463,11 @@ impl PartitionManager {
         running.failures = if was_stable { 1 } else { running.failures.saturating_add(1) };
         let wait = Supervision::new().pause(running.failures, random_u64());
         tracing::warn!(
-            %partition, %epoch, error = why, retry_in = ?wait,
+            %partition, %epoch, error = reason, retry_in = ?wait,
             "worker failed, restarting the workers of its partition"
         );
         self.restart_workers(myself, state, partition, wait);
-        self.progress.send_modify(|progress| drop(progress.failing.insert(partition, why)));
+        self.progress.send_modify(|progress| drop(progress.failing.insert(partition, reason)));
         self.publish_progress(state);
     }
 
@@ -511,7 +511,7 @@ impl PartitionManager {
         let have_changed = former != state.held_kinds;
         if snapshot.names(&self.me) {
             for (kind, reason) in
-                state.held_kinds.iter().filter(|(kind, why)| former.get(*kind) != Some(*why))
+                state.held_kinds.iter().filter(|(kind, cause)| former.get(*kind) != Some(*cause))
             {
                 tracing::info!(%kind, reason, "kind does not run yet, its messages are rejected");
             }
@@ -558,14 +558,14 @@ impl PartitionManager {
         state: &mut PartitionManagerState,
         actor: ActorId,
         kind: Kind,
-        why: String,
+        reason: String,
     ) {
         let Some(partition) = state.by_actor.get(&actor).copied() else { return };
         let Some(running) = state.running.get_mut(&partition) else { return };
         running.workers.insert(actor, Start::AwaitsHooks);
         self.progress.send_modify(|progress| {
-            progress.failing.insert(partition, format!("{kind}: {why}"));
-            progress.failed_starts.entry(kind).or_default().insert(partition, why);
+            progress.failing.insert(partition, format!("{kind}: {reason}"));
+            progress.failed_starts.entry(kind).or_default().insert(partition, reason);
         });
         self.update_complete(state, partition);
         self.publish_progress(state);
@@ -584,13 +584,13 @@ impl PartitionManager {
 
 /// Waits until a worker has started, and reports to its manager if that failed.
 async fn report_start_failure(manager: ActorRef<PartitionManagerMsg>, actor: ActorId, started: WorkerStart) {
-    let why = match started.await {
+    let reason = match started.await {
         Ok(Ok(_)) => return,
-        Ok(Err(why)) => why.to_string(),
-        Err(why) => why.to_string(),
+        Ok(Err(reason)) => reason.to_string(),
+        Err(reason) => reason.to_string(),
     };
     // The manager may have exited by now.
-    drop(manager.cast(PartitionManagerMsg::WorkerNotStarted { actor, why }));
+    drop(manager.cast(PartitionManagerMsg::WorkerNotStarted { actor, reason }));
 }
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
@@ -676,11 +676,11 @@ impl Actor for PartitionManager {
                 }
                 self.handle_started(state, actor, Start::AwaitsHooks);
             }
-            PartitionManagerMsg::WorkerFailsToStart { actor, kind, why } => {
-                self.handle_fails_to_start(state, actor, kind, why);
+            PartitionManagerMsg::WorkerFailsToStart { actor, kind, reason } => {
+                self.handle_fails_to_start(state, actor, kind, reason);
             }
-            PartitionManagerMsg::WorkerNotStarted { actor, why } => {
-                self.handle_failure(&myself, state, actor, why);
+            PartitionManagerMsg::WorkerNotStarted { actor, reason } => {
+                self.handle_failure(&myself, state, actor, reason);
             }
             PartitionManagerMsg::Restart { partition, epoch } => {
                 let is_wanted = state.reconciler.serves(partition, epoch);
@@ -705,12 +705,12 @@ impl Actor for PartitionManager {
             SupervisionEvent::ActorStarted(actor) => {
                 self.handle_started(state, actor.get_id(), Start::AwaitsActor);
             }
-            SupervisionEvent::ActorFailed(actor, why) => {
-                self.handle_failure(&myself, state, actor.get_id(), why.to_string());
+            SupervisionEvent::ActorFailed(actor, reason) => {
+                self.handle_failure(&myself, state, actor.get_id(), reason.to_string());
             }
-            SupervisionEvent::ActorTerminated(actor, _, why) => {
-                let why = why.unwrap_or_else(|| "the worker stopped by itself".to_owned());
-                self.handle_failure(&myself, state, actor.get_id(), why);
+            SupervisionEvent::ActorTerminated(actor, _, reason) => {
+                let reason = reason.unwrap_or_else(|| "the worker stopped by itself".to_owned());
+                self.handle_failure(&myself, state, actor.get_id(), reason);
             }
             SupervisionEvent::ProcessGroupChanged(_) | SupervisionEvent::PidLifecycleEvent(_) => {}
         }

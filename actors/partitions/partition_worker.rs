@@ -137,8 +137,8 @@ impl PartitionWorker {
             handled = Box::pin(self.serve_tasks(state)).await;
         }
 
-        if let Err(why) = handled {
-            self.handle_failure(state, &why);
+        if let Err(err) = handled {
+            self.handle_failure(state, &err);
         }
         if self.supervised.take_restart() && !self.stop_signal.is_stopping() {
             Box::pin(self.end(state)).await;
@@ -168,12 +168,12 @@ impl PartitionWorker {
 
         match handled {
             Ok(Ok(_)) => {}
-            Ok(Err(why)) => tracing::warn!(worker = &*state.label, error = %why, "timer of a worker failed"),
+            Ok(Err(err)) => tracing::warn!(worker = &*state.label, error = %err, "timer of a worker failed"),
             // The timer has not fired.
             Err(Interrupted::Failed(_)) => state.timers_from = Instant::now() + SUSPENDED_TIMER_CHECK_EVERY,
-            Err(why) => return Err(why),
+            Err(err) => return Err(err),
         }
-        log_changes(&mut **worker, state.log.as_ref()).map_err(|why| Interrupted::Failed(why.to_string()))
+        log_changes(&mut **worker, state.log.as_ref()).map_err(|err| Interrupted::Failed(err.to_string()))
     }
 
     fn next_timer(&self, state: &PartitionWorkerState) -> Option<Instant> {

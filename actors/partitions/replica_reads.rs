@@ -119,7 +119,7 @@ impl ReplicaReads {
         let snapshot = self.snapshots.newest().ok_or(CallError::NotReady)?;
         let spec = &snapshot.users().spec;
         let index = spec.partitioner.partition_of(key, spec.partitions);
-        let index = index.map_err(|why| CallError::NoPartition(why.to_string()))?;
+        let index = index.map_err(|err| CallError::NoPartition(err.to_string()))?;
         let partition = PartitionId { group: GroupId::Users, index };
         let Some(assignment) = snapshot.assignment(partition) else { return Err(CallError::NotReady) };
         let wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name());

@@ -335,7 +335,7 @@ impl Router {
         Box::pin(async move {
             let options = CallOptions { within, idempotent: true, idempotency_key: None };
             let reply = self.call_partition(partition, LIST_WORKERS, Bytes::new(), options).await?;
-            codec::decode(&reply, reply.len()).map_err(|why| CallError::Rejected(why.to_string().into()))
+            codec::decode(&reply, reply.len()).map_err(|err| CallError::Rejected(err.to_string().into()))
         })
     }
 

@@ -188,8 +188,8 @@ fn notify(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionWorkerMsg)
     ended
 }
 
-fn kill(worker: &Mailbox, why: &str) {
-    worker.supervised().record_kill(why);
+fn kill(worker: &Mailbox, reason: &str) {
+    worker.supervised().record_kill(reason);
     worker.kill();
 }
 

@@ -181,7 +181,7 @@ impl Driver {
     }
 
     /// Quarantines a primary's replica. Then deletes the replica, and releases the epoch.
-    fn set_aside_and_renew(self: &Arc<Self>, replica: &Arc<LocalReplica>, fence: Fence, why: &'static str) {
+    fn set_aside_and_renew(self: &Arc<Self>, replica: &Arc<LocalReplica>, fence: Fence, reason: &'static str) {
         if !self.storage.disk().is_some_and(|disk| disk.is_real()) {
             return self.renew_replica(replica, Some(fence));
         }
@@ -190,7 +190,7 @@ impl Driver {
         let this = Arc::clone(self);
         let replica = Arc::clone(replica);
         self.local.spawn(async move {
-            match this.storage.set_aside(&replica, why).await {
+            match this.storage.set_aside(&replica, reason).await {
                 Ok(_) if replica.sealed_fence() == fence => return this.renew_replica(&replica, Some(fence)),
                 // A later primary has taken the replica over, and may count on it.
                 Ok(_) => {}

@@ -46,5 +46,5 @@ pub(super) async fn serialise_state<T: Send + 'static>(
     replica: &Arc<LocalReplica>,
     serialise: impl FnOnce(&LocalReplica, &mut ReplicaActions) -> Result<T, StateError> + Send + 'static,
 ) -> Result<T, StateError> {
-    drive_blocking(driver, replica, serialise).await.map_err(|why| StateError::Unwritable(why.to_string()))?
+    drive_blocking(driver, replica, serialise).await.map_err(|err| StateError::Unwritable(err.to_string()))?
 }

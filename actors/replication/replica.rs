@@ -438,18 +438,18 @@ impl LocalReplica {
         // Reading a state takes long, so it happens outside the lock.
         let (state, state_error) = match ReplicatedState::restore(kinds.clone(), self.partition, image.clone()) {
             Ok(state) if state.applied() != header.position => {
-                let why = format!("it is at position {}, expected {}", state.applied(), header.position);
-                return Err(StateError::Snapshot(why));
+                let reason = format!("it is at position {}, expected {}", state.applied(), header.position);
+                return Err(StateError::Snapshot(reason));
             }
             Ok(state) => (state, None),
             // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
-            Err(why) => (ReplicatedState::unreadable(kinds, self.partition, header.position, image.clone()), Some(why)),
+            Err(reason) => (ReplicatedState::unreadable(kinds, self.partition, header.position, image.clone()), Some(reason)),
         };
 
         if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {
-            let why =
+            let reason =
                 "this node has no data directory, and so cannot keep rows that its program does not read";
-            return Err(StateError::Snapshot(why.into()));
+            return Err(StateError::Snapshot(reason.into()));
         }
 
         self.with(out, |inner, actions, out| {
@@ -615,9 +615,9 @@ impl LocalReplica {
                     freshness,
                 };
             }
-            Some(why) => {
+            Some(reason) => {
                 return Queried {
-                    reply: Err(CallError::WorkerFailed(why.to_string().into())),
+                    reply: Err(CallError::WorkerFailed(reason.to_string().into())),
                     position: inner.applied.position(),
                     freshness,
                 };
@@ -644,7 +644,7 @@ impl LocalReplica {
         let inner = self.read();
         let stats = &mut stats[inner.config.mode as usize];
         stats.phases.add(&inner.phases);
-        stats.unusable += u64::from(inner.applied.error().is_some_and(|why| *why != StateError::Unnumbered));
+        stats.unusable += u64::from(inner.applied.error().is_some_and(|reason| *reason != StateError::Unnumbered));
         inner.role.add_to_stats(stats);
     }
 

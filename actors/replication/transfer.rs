@@ -151,9 +151,9 @@ impl StateSender {
             let _permit = this.transfers.urgent_permits.acquire().await;
             let sent = this.send_state(&driver, &replica, &handover, header, Purpose::Takeover).await;
             this.transfers.handle_fetch_ended(&handover);
-            if let Err(why) = sent {
+            if let Err(err) = sent {
                 tracing::debug!(
-                    partition = %handover.partition, to = %handover.to, error = %why,
+                    partition = %handover.partition, to = %handover.to, error = %err,
                     "state snapshot not sent"
                 );
             }
@@ -228,7 +228,7 @@ impl<P: Perform> OutgoingTransfer<P> {
             }
             Ok(TransferDecision::Busy) => return self.retry_later().await,
             Ok(TransferDecision::Obsolete) => Err(TransferError::NotNeeded),
-            Err(why) => Err(why),
+            Err(err) => Err(err),
         };
 
         match sent {
@@ -239,18 +239,18 @@ impl<P: Perform> OutgoingTransfer<P> {
                 self.driver.drive(&replica, |out| replica.handle_reply(this.local.now(), reply, out));
             }
             Ok(None) => tracing::debug!(%partition, %to, "state snapshot sent, the receiver did not reply"),
-            Err(why @ TransferError::OlderReceiver) => {
-                tracing::error!(%partition, %to, error = %why, "state snapshot not sent");
+            Err(err @ TransferError::OlderReceiver) => {
+                tracing::error!(%partition, %to, error = %err, "state snapshot not sent");
                 // The primary requests the state again once this transfer is dropped. The pause limits the tries.
                 tokio::time::sleep(ADMIT_WITHIN).await;
             }
-            Err(why @ TransferError::Unwritable(_)) => {
+            Err(err @ TransferError::Unwritable(_)) => {
                 tracing::error!(
-                    %partition, %to, error = %why,
+                    %partition, %to, error = %err,
                     "replica state cannot be serialised, state snapshot not sent"
                 );
             }
-            Err(why) => tracing::debug!(%partition, %to, error = %why, "state snapshot not sent"),
+            Err(err) => tracing::debug!(%partition, %to, error = %err, "state snapshot not sent"),
         }
     }
 

@@ -171,7 +171,7 @@ impl Reader {
 
     /// Returns the next item, or the end.
     pub fn poll_item(&self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
-        let pipe = self.0.as_ref().map_err(|why| End::Cut(why.to_string()))?;
+        let pipe = self.0.as_ref().map_err(|err| End::Cut(err.to_string()))?;
         let budget = ready!(coop::poll_proceed(cx));
         let item = ready!(pipe.poll_item(cx));
         budget.made_progress();

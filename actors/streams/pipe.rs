@@ -129,17 +129,17 @@ impl Pipe {
     }
 
     /// Like [`Self::end`], for when the runtime aborts the stream.
-    pub(super) fn cut(self: &Arc<Self>, why: StreamAborted) {
-        self.update(|state| self.record_abort(state, why));
+    pub(super) fn cut(self: &Arc<Self>, reason: StreamAborted) {
+        self.update(|state| self.record_abort(state, reason));
     }
 
     /// Aborts the stream, and discards its unread items.
-    pub(super) fn discard(self: &Arc<Self>, why: StreamAborted) {
+    pub(super) fn discard(self: &Arc<Self>, reason: StreamAborted) {
         self.update(|state| {
             if state.has_items() {
                 state.clear();
                 state.end = None;
-                self.record_abort(state, why);
+                self.record_abort(state, reason);
             }
         });
     }
@@ -155,8 +155,8 @@ impl Pipe {
     }
 
     /// The other node is unreachable, or doesn't know the stream. A reader still gets the items that have arrived.
-    pub(super) fn handle_lost(self: &Arc<Self>, why: StreamAborted) {
-        self.cut(why);
+    pub(super) fn handle_lost(self: &Arc<Self>, reason: StreamAborted) {
+        self.cut(reason);
         if !self.is_read_here() {
             self.release();
         }
@@ -315,11 +315,11 @@ impl Pipe {
         }
     }
 
-    fn record_abort(&self, state: &mut State, why: StreamAborted) {
+    fn record_abort(&self, state: &mut State, reason: StreamAborted) {
         if state.end.is_none() {
-            tracing::debug!(pipe = self.id, peer = ?state.peer, %why, "stream aborted");
+            tracing::debug!(pipe = self.id, peer = ?state.peer, why = %reason, "stream aborted");
             self.streams.cut.fetch_add(1, Ordering::Relaxed);
-            state.end = Some(End::Cut(why.to_string()));
+            state.end = Some(End::Cut(reason.to_string()));
         }
     }
 }

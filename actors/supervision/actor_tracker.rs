@@ -199,9 +199,9 @@ impl ActorTracker {
     /// It panicked with this text.
     pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
         let supervised = self.watch(name.clone(), Supervision::new());
-        supervised.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(|why| {
+        supervised.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(|err| {
             self.count(name, Count::Panic);
-            self.record_failure(name, &format!("it panicked: {why}"));
+            self.record_failure(name, &format!("it panicked: {err}"));
         })
     }
 
@@ -212,16 +212,16 @@ impl ActorTracker {
     }
 
     /// Records a failure. Health reports those that repeat.
-    pub fn record_failure(&self, actor: &ActorName, why: &str) {
-        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::KeepsFailing, why);
-        self.remember_error(actor, why);
+    pub fn record_failure(&self, actor: &ActorName, reason: &str) {
+        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::KeepsFailing, reason);
+        self.remember_error(actor, reason);
     }
 
     /// Records the failed start of a child. It may run on the next node before health reports it.
-    pub(crate) fn record_failed_start(&self, actor: &ActorName, why: &str) {
-        self.remember_error(actor, why);
+    pub(crate) fn record_failed_start(&self, actor: &ActorName, reason: &str) {
+        self.remember_error(actor, reason);
         if self.count_for_log(actor, Count::FailedStart, 1) {
-            tracing::warn!(%actor, error = why, "child did not start on this node");
+            tracing::warn!(%actor, error = reason, "child did not start on this node");
         }
     }
 
@@ -237,8 +237,8 @@ impl ActorTracker {
     }
 
     /// Sets the last error that the tree shows for an actor.
-    pub fn remember_error(&self, actor: &ActorName, why: &str) {
-        self.0.history.lock().entry(actor).last_error = Some(shortened(why));
+    pub fn remember_error(&self, actor: &ActorName, reason: &str) {
+        self.0.history.lock().entry(actor).last_error = Some(shortened(reason));
     }
 
     /// Adds to the restarts that the tree shows for a child.
@@ -264,16 +264,16 @@ impl ActorTracker {
     /// Records that a full mailbox has rejected a message, or that a call has expired in it. Health reports this if it
     /// recurs.
     pub fn record_overload(&self, actor: &ActorName) {
-        let why = "its mailbox is full, or calls expire in it or are refused as too late, as at a full concurrency limit or on full threads";
-        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+        let reason = "its mailbox is full, or calls expire in it or are refused as too late, as at a full concurrency limit or on full threads";
+        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, reason);
     }
 
     /// As [`Self::record_rejection`], for a cast to a worker on another node that receives one cast at a time.
     #[cold]
     pub(crate) fn record_unstreamed_overflow(&self, worker: &ActorName, method: MessageId) {
-        let why = "too many casts wait, because they travel to its node one at a time; declare its kind with `stream_casts`";
+        let reason = "too many casts wait, because they travel to its node one at a time; declare its kind with `stream_casts`";
         self.usage().count_rejection(worker, None, method, Limit::Actor);
-        self.0.ledger.lock().add_failure(self.0.clock.now(), worker, Trouble::Overloaded, why);
+        self.0.ledger.lock().add_failure(self.0.clock.now(), worker, Trouble::Overloaded, reason);
     }
 
     /// Applies the operator's switch for load shedding.
@@ -306,8 +306,8 @@ impl ActorTracker {
     /// Records that a handler outlasted the deadline of its call. Such calls fail long before the handler counts as stuck.
     #[cold]
     pub(crate) fn record_late_reply(&self, actor: &ActorName) {
-        let why = "its handlers end after the deadlines of their calls";
-        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+        let reason = "its handlers end after the deadlines of their calls";
+        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, reason);
     }
 
     /// Counts an event.

@@ -15,8 +15,8 @@ pub struct Failure {
 
 impl Failure {
     /// Keeps the text of an error.
-    pub fn of(why: impl Display) -> Self {
-        Self { text: why.to_string(), is_runtime_rejection: false }
+    pub fn of(reason: impl Display) -> Self {
+        Self { text: reason.to_string(), is_runtime_rejection: false }
     }
 }
 

@@ -125,7 +125,7 @@ impl RuntimeActor {
         let handled = handled.unwrap_or_else(|panic| Err(panic_text(&*panic).into()));
         let mut record = self.0.lock();
         record.busy_since = None;
-        handled.inspect_err(|why| record.last_error = Some(shortened(&why.to_string())))
+        handled.inspect_err(|err| record.last_error = Some(shortened(&err.to_string())))
     }
 }
 

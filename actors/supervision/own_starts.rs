@@ -36,7 +36,7 @@ pub enum Starts {
         /// Name of the child.
         child: Name,
         /// Its error.
-        why: String,
+        reason: String,
         /// Time of the failure.
         at: Instant,
     },
@@ -52,13 +52,13 @@ impl OwnStarts {
         self.0.lock().insert(family, Starts::Succeeded);
     }
 
-    pub(crate) fn handle_failed(&self, kind: &Kind, child: &Name, why: &str) {
+    pub(crate) fn handle_failed(&self, kind: &Kind, child: &Name, reason: &str) {
         let family = Family::of(kind, child);
         let mut all = self.0.lock();
         if !matches!(all.get(&family), Some(Starts::Succeeded)) {
             all.insert(
                 family,
-                Starts::Failed { child: child.clone(), why: shortened(why), at: Instant::now() },
+                Starts::Failed { child: child.clone(), reason: shortened(reason), at: Instant::now() },
             );
         }
     }

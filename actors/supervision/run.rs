@@ -79,7 +79,7 @@ impl Interrupted {
     pub fn call_error(&self) -> CallError {
         match self {
             Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
-            Self::Failed(why) | Self::PassedOn(why) => CallError::Rejected(why.clone().into()),
+            Self::Failed(reason) | Self::PassedOn(reason) => CallError::Rejected(reason.clone().into()),
             Self::Refused => CallError::Overloaded,
             Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
                 CallError::WorkerFailed(self.to_string().into())
@@ -95,8 +95,8 @@ impl From<Failure> for Interrupted {
 }
 
 impl From<Interrupted> for Failure {
-    fn from(why: Interrupted) -> Self {
-        Self { text: why.to_string(), is_runtime_rejection: matches!(why, Interrupted::PassedOn(_)) }
+    fn from(reason: Interrupted) -> Self {
+        Self { text: reason.to_string(), is_runtime_rejection: matches!(reason, Interrupted::PassedOn(_)) }
     }
 }
 
@@ -292,7 +292,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         }
         match polled {
             Ok(polled) => polled.map(Ok),
-            Err(Panic(why)) => Poll::Ready(Err(Interrupted::Panicked(why))),
+            Err(Panic(reason)) => Poll::Ready(Err(Interrupted::Panicked(reason))),
         }
     }
 }
@@ -303,8 +303,8 @@ impl<F: Future + Unpin> Future for Run<'_, F> {
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let output = ready!(self.poll_guarded(cx));
-        if let Err(why) = &output {
-            self.guard.record(why);
+        if let Err(err) = &output {
+            self.guard.record(err);
             // Destructors are the application's code too.
             drop(catch_panic(|| self.future = None));
         }
@@ -436,7 +436,7 @@ impl Guard<'_> {
     #[cold]
     fn check_crashes(&self) -> Result<(), Interrupted> {
         let Some(work) = self.work() else { return Ok(()) };
-        self.supervised.actor_tracker().crashes().check(&work).map_err(|why| Interrupted::Failed(why.to_string()))
+        self.supervised.actor_tracker().crashes().check(&work).map_err(|err| Interrupted::Failed(err.to_string()))
     }
 
     /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.
@@ -462,8 +462,8 @@ impl Guard<'_> {
             return Ok(());
         }
         match injector(&actor, self.activity) {
-            Some(Fault::Panic(why)) => return Err(Interrupted::Panicked(why)),
-            Some(Fault::Fail(why)) => return Err(Interrupted::Failed(why)),
+            Some(Fault::Panic(reason)) => return Err(Interrupted::Panicked(reason)),
+            Some(Fault::Fail(reason)) => return Err(Interrupted::Failed(reason)),
             Some(Fault::Wait(wait)) => self.injected_wait = Some(wait),
             None => {}
         }
@@ -538,13 +538,13 @@ impl Guard<'_> {
 
     /// Logs and counts an interruption.
     #[cold]
-    fn record(&self, why: &Interrupted) {
+    fn record(&self, reason: &Interrupted) {
         #[cfg(feature = "testing")]
         if self.explored.is_dropped {
             return;
         }
 
-        let count = match why {
+        let count = match reason {
             Interrupted::Failed(_) | Interrupted::PassedOn(_) | Interrupted::Refused => return,
             // It has never begun.
             Interrupted::Replaced if self.waiter.is_none() => return,
@@ -557,7 +557,7 @@ impl Guard<'_> {
         let actor_tracker = self.supervised.actor_tracker();
         let actor = self.supervised.instance().name_of(self.entity);
         let running = actor_tracker.describe(self.activity);
-        let error = shortened(&why.to_string());
+        let error = shortened(&reason.to_string());
 
         // A failed stop fails no call, and a supervisor reports a failed start itself. An entity has no supervisor.
         let is_reported = self.activity == HandlerKind::Start && self.entity.is_none();

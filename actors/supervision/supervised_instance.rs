@@ -197,9 +197,9 @@ impl SupervisedInstance {
     }
 
     /// Logs and counts that the caller is about to kill the actor.
-    pub fn record_kill(&self, why: &str) {
+    pub fn record_kill(&self, reason: &str) {
         if self.actor_tracker().count_for_log(self.actor(), Count::Kill, 1) {
-            tracing::warn!(actor = %self.actor(), running = self.running(), why, "actor killed");
+            tracing::warn!(actor = %self.actor(), running = self.running(), why = reason, "actor killed");
         }
     }
 
@@ -214,18 +214,18 @@ impl SupervisedInstance {
         match handled {
             Ok(reply) => self.record_work(run, &WorkOutcome::of(reply)),
             // The next instance continues this streak.
-            Err(why) if why.is_fault() => {
-                self.actor_tracker().work().record(run, &WorkOutcome::Failed(why.to_string()));
+            Err(err) if err.is_fault() => {
+                self.actor_tracker().work().record(run, &WorkOutcome::Failed(err.to_string()));
             }
             Err(_) => {}
         }
     }
 
     /// Counts a restart of this worker or child, if the instance was at fault.
-    pub(crate) fn record_restart(&self, why: &Interrupted) {
-        if why.is_fault() && !self.actor().is_built_in() {
+    pub(crate) fn record_restart(&self, reason: &Interrupted) {
+        if reason.is_fault() && !self.actor().is_built_in() {
             let run = WorkRun::new(supervision::Work::Restart, self.actor(), "").endless();
-            self.actor_tracker().work().record(run, &WorkOutcome::Failed(why.to_string()));
+            self.actor_tracker().work().record(run, &WorkOutcome::Failed(reason.to_string()));
         }
     }
 

@@ -250,7 +250,7 @@ impl Counter {
         let mut problems = self.problems.lock();
         match outcome {
             WorkOutcome::Succeeded => problems.rejected = None,
-            WorkOutcome::Rejected(why) => problems.add_rejection(clock.now(), run, why),
+            WorkOutcome::Rejected(reason) => problems.add_rejection(clock.now(), run, reason),
             WorkOutcome::Failed(error) => problems.add_failure(clock.now(), run, error),
         }
         self.has_rejections.store(problems.rejected.is_some(), Relaxed);
@@ -281,10 +281,10 @@ impl Problems {
         self.last_failure = Some(LastFailure { at: now, key: shortened(run.key), error: shortened(error) });
     }
 
-    fn add_rejection(&mut self, now: MonotonicTime, run: WorkRun<'_>, why: &str) {
+    fn add_rejection(&mut self, now: MonotonicTime, run: WorkRun<'_>, reason: &str) {
         self.rejections += 1;
         let rejected = self.rejected.get_or_insert_with(|| WorkStreak::new(run.work, Recovery::Success, now));
-        rejected.handle_failure(now, run.key, why, None);
+        rejected.handle_failure(now, run.key, reason, None);
 
         if self.logged_at.is_none_or(|at| now.since(at) >= LOG_REJECTION_EVERY) {
             self.logged_at = Some(now);
@@ -295,7 +295,7 @@ impl Problems {
                 kind,
                 method,
                 ?key,
-                why = shortened(why),
+                why = shortened(reason),
                 total,
                 "work rejected"
             );

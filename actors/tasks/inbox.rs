@@ -123,7 +123,7 @@ impl Tasks {
                 Ok(()) => return reply.await.unwrap_or_else(|_| Err(owner_ended())),
                 // Another task has taken the capacity.
                 Err(CallError::Overloaded) => {}
-                Err(why) => return Err(why),
+                Err(err) => return Err(err),
             }
         }
     }
@@ -164,8 +164,8 @@ impl Tasks {
     }
 
     fn handle_answer(&self, sent: Sent, reply: Reply) {
-        let is_passing = |why: &CallError| {
-            why.is_safe_to_retry() || matches!(why, CallError::NoQuorum | CallError::Overloaded)
+        let is_passing = |err: &CallError| {
+            err.is_safe_to_retry() || matches!(err, CallError::NoQuorum | CallError::Overloaded)
         };
         if reply.as_ref().is_err_and(is_passing) {
             return self.put_back(sent);

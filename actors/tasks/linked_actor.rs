@@ -103,8 +103,8 @@ impl<M: ractor::Message> LinkedActor<M> {
         };
         let text = match Actor::spawn(registry_name, wrapper, arguments).await {
             Ok((actor, _)) => return Ok(Self { actor, shared }),
-            Err(SpawnErr::StartupFailed(why)) => why.to_string(),
-            Err(why) => why.to_string(),
+            Err(SpawnErr::StartupFailed(err)) => err.to_string(),
+            Err(err) => err.to_string(),
         };
         shared.named_below.wait_until_ended().await;
         let is_runtime_rejection = matches!(shared.exit(), Err(Interrupted::PassedOn(_)));
@@ -229,13 +229,13 @@ impl<A> Wrapper<A> {
             self.shared.named_below.record(&cell);
         }
 
-        let why = match result {
+        let reason = match result {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(why)) => (self.read_error)(&why).into(),
-            Err(why) => why,
+            Ok(Err(reason)) => (self.read_error)(&reason).into(),
+            Err(reason) => reason,
         };
-        self.shared.exit.get_or_init(|| Err(why.clone()));
-        Err(why.into())
+        self.shared.exit.get_or_init(|| Err(reason.clone()));
+        Err(reason.into())
     }
 
     /// Only an actor that has ever had actors below it pays for a timer.
@@ -293,8 +293,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         *self.failure_below.lock() = match &event {
-            SupervisionEvent::ActorFailed(_, why) => {
-                Some(Failure { text: format!("an actor below it failed: {why}"), ..(self.read_error)(why) })
+            SupervisionEvent::ActorFailed(_, reason) => {
+                Some(Failure { text: format!("an actor below it failed: {reason}"), ..(self.read_error)(reason) })
             }
             _ => None,
         };
@@ -312,7 +312,7 @@ impl<A: Actor> Actor for Wrapper<A> {
         self.run(myself.get_cell(), HandlerKind::Stop, async { self.actor.post_stop(myself, state).await })
             .await?;
         let failure = self.failure_below.lock().take();
-        self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(why.into())));
+        self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |reason| Err(reason.into())));
         Ok(())
     }
 }

@@ -71,8 +71,8 @@ impl Tasks {
                 task::spawn(async move {
                     let run = as_part_of(owner.label.clone(), alive.run_task(owner, future, watchdog, work));
                     let run = Abortable::new(run, registration);
-                    if let Ok(Err(why)) = SENDER.scope(abort, run).await {
-                        alive.report("task", Err(why));
+                    if let Ok(Err(reason)) = SENDER.scope(abort, run).await {
+                        alive.report("task", Err(reason));
                     }
                 });
             }
@@ -195,7 +195,7 @@ impl Alive {
 
         match result {
             Ok(()) if age >= LONG_LIVED_FROM || self.is_of_start() => counter.log_return(age),
-            Err(why) if why.is_fault() => counter.record(&WorkOutcome::Failed(why.to_string())),
+            Err(err) if err.is_fault() => counter.record(&WorkOutcome::Failed(err.to_string())),
             Ok(()) | Err(_) => {}
         }
     }
@@ -213,11 +213,11 @@ impl Alive {
         let exit = match exit {
             Ok(()) | Err(Interrupted::LeaseLost) => exit,
             Err(Interrupted::Replaced) => return,
-            Err(Interrupted::Panicked(why)) => {
-                Err(Interrupted::Panicked(format!("in its {noun} {name:?}: {why}")))
+            Err(Interrupted::Panicked(err)) => {
+                Err(Interrupted::Panicked(format!("in its {noun} {name:?}: {err}")))
             }
-            Err(why) => {
-                Err(Failure { text: format!("its {noun} {name:?} failed: {why}"), ..why.into() }.into())
+            Err(err) => {
+                Err(Failure { text: format!("its {noun} {name:?} failed: {err}"), ..err.into() }.into())
             }
         };
 

@@ -167,7 +167,7 @@ impl GatewayState {
                     self.handle_message(&network, &link, channel, body);
                     link.outbox.record_received(cost);
                 }
-                Err(why) => return link.close(DownReason::Broken(why.to_owned())),
+                Err(err) => return link.close(DownReason::Broken(err.to_owned())),
             }
         }
     }
@@ -277,7 +277,7 @@ impl ControlLane {
     /// Starts ractor's node and the gateway. A process can have only one of each.
     pub(super) async fn open(network: &Arc<Network>) -> Result<Self, OpenError> {
         let threads =
-            ControlThreads::start().map_err(|why| OpenError::Start(format!("no threads for it: {why}")))?;
+            ControlThreads::start().map_err(|err| OpenError::Start(format!("no threads for it: {err}")))?;
         if IS_IN_USE.swap(true, Ordering::AcqRel) {
             return Err(OpenError::SecondNode);
         }

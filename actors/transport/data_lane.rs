@@ -316,8 +316,8 @@ impl DataLane {
             }
             let outcome = self.parse_frames(&mut buffer, &mut received);
             self.dispatch(servers, &mut received);
-            if let Err(why) = outcome {
-                return DownReason::Broken(why);
+            if let Err(err) = outcome {
+                return DownReason::Broken(err);
             }
         }
         DownReason::Closed

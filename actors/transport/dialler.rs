@@ -109,7 +109,7 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
         Ok(Err(error)) => {
             tracing::debug!(address = dial.address, %error, "handshake failed");
             let cause = match &error {
-                HandshakeError::Tls(why) => why,
+                HandshakeError::Tls(reason) => reason,
                 HandshakeError::Io(_) => {
                     "the connection was closed without an answer, a proxy or another program may listen there"
                 }

@@ -118,8 +118,8 @@ impl From<io::Error> for HandshakeError {
 }
 
 impl HandshakeError {
-    fn hostile(why: &str) -> Self {
-        Self::Hostile(why.to_owned())
+    fn hostile(reason: &str) -> Self {
+        Self::Hostile(reason.to_owned())
     }
 }
 
@@ -139,8 +139,8 @@ impl Opening {
         // The first bytes show whether the caller is a tumen node. Other callers need not send a whole opening.
         socket.read_exact(&mut bytes[..6]).await?;
         if bytes[..6] == tls::TLS_REQUIRED[..6] || bytes[..2] == [tls::TLS_HANDSHAKE, 3] {
-            let why = "it uses TLS and this node does not, check --tls-cert-file and --tls-mode on both";
-            return Err(HandshakeError::Tls(why.to_owned()));
+            let reason = "it uses TLS and this node does not, check --tls-cert-file and --tls-mode on both";
+            return Err(HandshakeError::Tls(reason.to_owned()));
         }
         if bytes[..6] != MAGIC {
             return Err(HandshakeError::hostile("not a connection of tumen"));

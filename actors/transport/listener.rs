@@ -258,9 +258,9 @@ impl RefusedConnections {
         tracing::info!(target: "tumen::audit", who = "unknown", from, what = "join the cluster", result = "refused: wrong cookie", left_out, "order");
     }
 
-    fn log(&self, peer: IpAddr, why: &str) {
+    fn log(&self, peer: IpAddr, reason: &str) {
         if let Some(suppressed) = self.limit.admit(peer) {
-            tracing::warn!(%peer, error = why, suppressed, "connection rejected");
+            tracing::warn!(%peer, error = reason, suppressed, "connection rejected");
         }
     }
 }

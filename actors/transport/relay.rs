@@ -193,7 +193,7 @@ impl Relay {
                 self.change_links(|links| links.insert(peer.info.name().clone(), link));
                 self.notify(Event::SessionUp { peer, session });
             }
-            Action::Down(route, why) => self.close(&route, why),
+            Action::Down(route, reason) => self.close(&route, reason),
             Action::Receive { from, channel, body } => {
                 let handler =
                     self.with_receivers(|it| it.handlers.control.get(usize::from(channel))?.clone());
@@ -204,10 +204,10 @@ impl Relay {
         }
     }
 
-    fn close(&self, route: &Route, why: End) {
+    fn close(&self, route: &Route, cause: End) {
         let Some(link) = self.change_links(|links| links.remove(&route.peer.node)) else { return };
         link.close();
-        let reason = match why {
+        let reason = match cause {
             End::Closed => DownReason::Closed,
             End::Silence => DownReason::Silence,
             End::Replaced => DownReason::Replaced,

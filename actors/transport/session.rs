@@ -88,7 +88,7 @@ impl fmt::Display for DownReason {
             Self::Replaced => f.write_str("replaced by a newer session"),
             Self::Disconnected => f.write_str("disconnected by this node"),
             Self::Stopped => f.write_str("this node's transport stopped"),
-            Self::Broken(why) => write!(f, "the peer broke the protocol: {why}"),
+            Self::Broken(reason) => write!(f, "the peer broke the protocol: {reason}"),
         }
     }
 }

@@ -112,7 +112,7 @@ impl Socket {
         let Some(stream) = self.encrypted() else { return Ok(()) };
         let leaf = TlsStream::get_ref(&stream).1.peer_certificates().and_then(<[_]>::first);
         let checked = leaf.map_or(Err(tls::NameError::Missing), |leaf| tls::check_name(leaf, node));
-        checked.map_err(|why| tls::refusal(format!("its certificate {why}")))
+        checked.map_err(|err| tls::refusal(format!("its certificate {err}")))
     }
 
     /// Reads without waiting. A read that doesn't fill the buffer has drained the socket, so it clears the readiness,

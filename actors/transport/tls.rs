@@ -73,7 +73,7 @@ impl TlsFiles {
             if path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
                 return None;
             }
-            read_file(path).map_err(|why| why.to_string()).hash(&mut hasher);
+            read_file(path).map_err(|err| err.to_string()).hash(&mut hasher);
         }
         Some(hasher.finish())
     }
@@ -105,7 +105,7 @@ impl Credentials {
     pub fn read_for(files: &TlsFiles, node: Option<&NodeName>) -> Result<Self, CredentialsError> {
         match (read_certificates(&files.ca), read_certificates(&files.cert), read_key(&files.key)) {
             (Ok(authorities), Ok(chain), Ok(key)) => {
-                Self::check(files, node, authorities, chain, key).map_err(|why| CredentialsError(vec![why]))
+                Self::check(files, node, authorities, chain, key).map_err(|err| CredentialsError(vec![err]))
             }
             (ca, cert, key) => {
                 Err(CredentialsError([ca.err(), cert.err(), key.err()].into_iter().flatten().collect()))
@@ -124,13 +124,13 @@ impl Credentials {
 
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
-            roots.add(authority.clone()).map_err(|why| Fault::InvalidAuthority(why).in_file(ca))?;
+            roots.add(authority.clone()).map_err(|reason| Fault::InvalidAuthority(reason).in_file(ca))?;
         }
         let roots = Arc::new(roots);
 
         let provider = provider();
         let diallers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let diallers = diallers.build().map_err(|why| Fault::UnusableAuthorities(why).in_file(ca))?;
+        let diallers = diallers.build().map_err(|reason| Fault::UnusableAuthorities(reason).in_file(ca))?;
         let acceptors = AcceptorVerifier { roots, algorithms: provider.signature_verification_algorithms };
 
         let leaf = &chain[0];
@@ -138,9 +138,9 @@ impl Credentials {
         let now = UnixTime::now();
         (acceptors.verify(leaf, intermediates, now))
             .and_then(|()| diallers.verify_client_cert(leaf, intermediates, now))
-            .map_err(|why| Fault::Untrusted(why).in_file(cert))?;
+            .map_err(|reason| Fault::Untrusted(reason).in_file(cert))?;
         if let Some(node) = node {
-            check_name(leaf, node).map_err(|why| Fault::Name(why).in_file(cert))?;
+            check_name(leaf, node).map_err(|reason| Fault::Name(reason).in_file(cert))?;
         }
         let expiry = Expiry::of(files, &chain, &authorities, now);
 
@@ -164,7 +164,7 @@ impl Credentials {
             Ok(Self { authorities, http, expiry, chain, dialler, acceptor })
         };
 
-        configure().map_err(|why| Fault::WrongKey { cert: cert.clone(), why }.in_file(key_file))
+        configure().map_err(|reason| Fault::WrongKey { cert: cert.clone(), reason }.in_file(key_file))
     }
 }
 
@@ -236,7 +236,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, PemError> {
     match std::fs::File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes)) {
         Ok(len) if len as u64 > FILE_LEN_MAX => Err(Fault::TooLong.in_file(path)),
         Ok(_) => Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec()),
-        Err(why) => Err(Fault::Unreadable(why).in_file(path)),
+        Err(err) => Err(Fault::Unreadable(err).in_file(path)),
     }
 }
 
@@ -256,26 +256,26 @@ pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> R
 #[error("{0}")]
 struct TlsRejection(String);
 
-pub(super) fn refusal(why: impl Into<String>) -> io::Error {
-    io::Error::other(TlsRejection(why.into()))
+pub(super) fn refusal(reason: impl Into<String>) -> io::Error {
+    io::Error::other(TlsRejection(reason.into()))
 }
 
 /// Describes the failure of a connection, if TLS caused it.
 pub(super) fn describe_failure(error: &io::Error) -> Option<String> {
-    if let Some(TlsRejection(why)) = error.get_ref()?.downcast_ref() {
-        return Some(why.clone());
+    if let Some(TlsRejection(reason)) = error.get_ref()?.downcast_ref() {
+        return Some(reason.clone());
     }
     Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
         rustls::Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
-        why @ rustls::Error::InvalidCertificate(_) => {
-            format!("its certificate {}", describe_certificate(why))
+        reason @ rustls::Error::InvalidCertificate(_) => {
+            format!("its certificate {}", describe_certificate(reason))
         }
         rustls::Error::AlertReceived(alert) => {
             format!(
                 "it refuses this node's certificate ({alert:?}), check --tls-ca-file there and the expiry here"
             )
         }
-        why => format!("TLS failed, {why}"),
+        reason => format!("TLS failed, {reason}"),
     })
 }
 

@@ -65,8 +65,8 @@ pub(super) async fn connect(caller: &impl Caller) -> Result<(), OrderError> {
     loop {
         match caller.call(0).await {
             Ok(()) => return Ok(()),
-            Err(why) if begun.elapsed() > CONNECT_WITHIN => {
-                return Err(OrderError::Failed(format!("no process answers: {why}")));
+            Err(err) if begun.elapsed() > CONNECT_WITHIN => {
+                return Err(OrderError::Failed(format!("no process answers: {err}")));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }

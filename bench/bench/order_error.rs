@@ -32,14 +32,14 @@ pub(crate) enum OrderError {
 }
 
 impl OrderError {
-    pub(super) fn failed(why: impl fmt::Display) -> Self {
-        Self::Failed(why.to_string())
+    pub(super) fn failed(reason: impl fmt::Display) -> Self {
+        Self::Failed(reason.to_string())
     }
 }
 
 impl From<tumen::Error> for OrderError {
     #[cold]
-    fn from(why: tumen::Error) -> Self {
-        Self::Tumen(Box::new(why))
+    fn from(err: tumen::Error) -> Self {
+        Self::Tumen(Box::new(err))
     }
 }

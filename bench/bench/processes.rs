@@ -130,7 +130,7 @@ impl BenchProcess {
             Ok((child, BufReader::new(output)))
         };
 
-        let (child, output) = start().map_err(|why| ProcessError::Child { contestant, part: role, why })?;
+        let (child, output) = start().map_err(|err| ProcessError::Child { contestant, part: role, why: err })?;
         Ok(Self { contestant, role, child, output })
     }
 
@@ -146,7 +146,7 @@ impl BenchProcess {
         line.push('\n');
         let input = self.child.input().ok_or_else(|| io::ErrorKind::BrokenPipe.into());
         let written = input.and_then(|input| input.write_all(line.as_bytes()).and_then(|()| input.flush()));
-        written.map_err(|why| self.io_error(why))
+        written.map_err(|err| self.io_error(err))
     }
 
     /// The process id.
@@ -161,7 +161,7 @@ impl BenchProcess {
 
     /// Freezes the process for good.
     pub(super) fn freeze(&self) -> Result<(), ProcessError> {
-        self.child.freeze(true).map_err(|why| self.io_error(why))
+        self.child.freeze(true).map_err(|err| self.io_error(err))
     }
 
     /// Waits for the next result. The first one is the process's address.
@@ -176,22 +176,22 @@ impl BenchProcess {
             }
             Ok(_) => match serde_json::from_str::<CommandResult<T>>(&line) {
                 Ok(CommandResult::Ok(it)) => Ok(it),
-                Ok(CommandResult::Err(why)) => Err(self.failure(why)),
-                Err(why) => Err(self.failure(format!("unexpected output {line:?}: {why}"))),
+                Ok(CommandResult::Err(err)) => Err(self.failure(err)),
+                Err(err) => Err(self.failure(format!("unexpected output {line:?}: {err}"))),
             },
-            Err(why) if why.kind() == io::ErrorKind::WouldBlock => {
+            Err(err) if err.kind() == io::ErrorKind::WouldBlock => {
                 Err(self.failure(format!("no result within {NAMES_WITHIN:?}")))
             }
-            Err(why) => Err(self.io_error(why)),
+            Err(err) => Err(self.io_error(err)),
         }
     }
 
-    const fn io_error(&self, why: io::Error) -> ProcessError {
-        ProcessError::Child { contestant: self.contestant, part: self.role, why }
+    const fn io_error(&self, err: io::Error) -> ProcessError {
+        ProcessError::Child { contestant: self.contestant, part: self.role, why: err }
     }
 
-    const fn failure(&self, why: String) -> ProcessError {
-        ProcessError::Failed { contestant: self.contestant, part: self.role, why }
+    const fn failure(&self, err: String) -> ProcessError {
+        ProcessError::Failed { contestant: self.contestant, part: self.role, why: err }
     }
 }
 

@@ -156,8 +156,8 @@ fn run_round(nodes: &mut [BenchProcess], entities: u64, events: u64) -> Result<C
         lags.extend(node.execute::<Vec<f64>>(&BenchCommand::Projections(Order::TakeLags))?);
     }
     if (lags.len() as u64) < events {
-        let why = format!("only {} of {events} events were projected", lags.len());
-        return Err(ProcessError::Failed { contestant: Contestant::Projections, part: Role::Caller, why });
+        let reason = format!("only {} of {events} events were projected", lags.len());
+        return Err(ProcessError::Failed { contestant: Contestant::Projections, part: Role::Caller, why: reason });
     }
 
     let lag = Percentiles::of(lags);

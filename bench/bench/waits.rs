@@ -75,8 +75,8 @@ fn measure_case(waits: u64, threads: usize) -> Result<Case, ProcessError> {
     caller.execute::<()>(&BenchCommand::BeginWaits { count: waits })?;
     while count_parked(&mut primaries)? < waits {
         if begun.elapsed() > PARKED_WITHIN {
-            let why = format!("not all waits have reached their primaries within {PARKED_WITHIN:?}");
-            return Err(ProcessError::Failed { contestant: Contestant::Waits, part: Role::Caller, why });
+            let reason = format!("not all waits have reached their primaries within {PARKED_WITHIN:?}");
+            return Err(ProcessError::Failed { contestant: Contestant::Waits, part: Role::Caller, why: reason });
         }
         std::thread::sleep(Duration::from_millis(10));
     }

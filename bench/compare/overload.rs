@@ -123,7 +123,7 @@ async fn call_kameo(actor: &kameo::actor::ActorRef<InKameo>) -> &'static str {
         Ok(Ok(())) => "answered",
         Ok(Err(SendError::MailboxFull(()))) => "refused",
         Err(_) => "late",
-        Ok(Err(why)) => panic!("{why}"),
+        Ok(Err(reason)) => panic!("{reason}"),
     }
 }
 

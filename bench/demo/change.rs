@@ -87,7 +87,7 @@ impl Change {
         let nodes: Vec<Candidate> = candidates.into_iter().map(|(candidate, _)| candidate).collect();
 
         let count =
-            u32::try_from(after.partitions.len()).map_err(|why| ClusterError::State(why.to_string()))?;
+            u32::try_from(after.partitions.len()).map_err(|err| ClusterError::State(err.to_string()))?;
         let previous = before.map(ObservedCluster::layout).transpose()?;
         let mut problem = Problem::new(&nodes, count, replication);
         problem.previous = previous.as_ref();
@@ -119,7 +119,7 @@ impl fmt::Display for Change {
 }
 
 fn node_name(name: &str) -> Result<NodeName, ClusterError> {
-    NodeName::new(name).map_err(|why| ClusterError::NodeName { name: name.to_owned(), why })
+    NodeName::new(name).map_err(|err| ClusterError::NodeName { name: name.to_owned(), why: err })
 }
 
 #[cfg(test)]

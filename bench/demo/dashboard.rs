@@ -54,7 +54,7 @@ async fn handle(State(playground): State<SharedPlayground>, request: Request) ->
         return file;
     }
     let responding = spawn_blocking(move || respond(&playground, request.method(), request.uri()));
-    responding.await.unwrap_or_else(|why| error(StatusCode::INTERNAL_SERVER_ERROR, &why))
+    responding.await.unwrap_or_else(|err| error(StatusCode::INTERNAL_SERVER_ERROR, &err))
 }
 
 fn respond(playground: &SharedPlayground, method: &Method, uri: &Uri) -> Response {
@@ -67,9 +67,9 @@ fn respond(playground: &SharedPlayground, method: &Method, uri: &Uri) -> Respons
         (&Method::POST, "/demo") => match Query::try_from_uri(uri) {
             Ok(Query(Order { action, node })) => match playground.act(action, &node) {
                 Ok(()) => Json(playground.state()).into_response(),
-                Err(why) => error(StatusCode::CONFLICT, &why),
+                Err(err) => error(StatusCode::CONFLICT, &err),
             },
-            Err(why) => error(StatusCode::BAD_REQUEST, &why),
+            Err(err) => error(StatusCode::BAD_REQUEST, &err),
         },
         (&Method::GET, _) => {
             let sources = playground.sources();
@@ -98,6 +98,6 @@ fn forward(node: &str, uri: &Uri) -> Option<Response> {
     Some(Response::from_parts(head, Body::from_stream(chunks)))
 }
 
-fn error(status: StatusCode, why: &dyn std::fmt::Display) -> Response {
-    (status, Json(ErrorBody::unchanged("demo", why.to_string()))).into_response()
+fn error(status: StatusCode, reason: &dyn std::fmt::Display) -> Response {
+    (status, Json(ErrorBody::unchanged("demo", reason.to_string()))).into_response()
 }

@@ -72,7 +72,7 @@ impl Fleet {
     ) -> Result<Self, DemoError> {
         let dir =
             std::env::temp_dir().join(format!("tumen-{}-{:x}", std::process::id(), rand::random::<u32>()));
-        fs::create_dir_all(&dir).map_err(|why| DemoError::Logs { path: dir.clone(), why })?;
+        fs::create_dir_all(&dir).map_err(|err| DemoError::Logs { path: dir.clone(), why: err })?;
         let nodes = choose_addresses(count)?;
         Ok(Self {
             flags,
@@ -159,7 +159,7 @@ impl Fleet {
     /// # Errors
     /// The process cannot be started.
     pub(crate) fn launch(&self, node: usize) -> Result<(), DemoError> {
-        let spawn = |why| DemoError::Spawn { node: self.nodes[node].name.clone(), why };
+        let spawn = |reason| DemoError::Spawn { node: self.nodes[node].name.clone(), why: reason };
         let mut command = self.command(node).map_err(spawn)?;
         let child = ChildProcess::spawn(&mut command).map_err(spawn)?;
         let mut running = self.running.lock();
@@ -221,7 +221,7 @@ impl Fleet {
         let child = running.get(node).and_then(Option::as_ref);
         let done =
             child.map_or_else(|| Err(std::io::ErrorKind::NotFound.into()), |child| child.freeze(frozen));
-        done.map_err(|why| DemoError::Unexpected(format!("cannot freeze {}: {why}", self.nodes[node].name)))
+        done.map_err(|err| DemoError::Unexpected(format!("cannot freeze {}: {err}", self.nodes[node].name)))
     }
 
     /// The process id of a running node.

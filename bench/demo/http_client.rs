@@ -65,7 +65,7 @@ impl HttpClient {
     /// The request fails, or the response is an error or not the expected JSON.
     pub(crate) fn get_json<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, ClusterError> {
         let url = format!("http://{node}{path}");
-        let failed = |why| ClusterError::Request { url: url.clone(), why };
+        let failed = |reason| ClusterError::Request { url: url.clone(), why: reason };
         let mut response = self.agent.get(&url).call().map_err(failed)?;
         let status = response.status();
         let body = response.body_mut().read_to_string().map_err(failed)?;
@@ -74,7 +74,7 @@ impl HttpClient {
             let message = error_body.map_or(body, |parsed| parsed.error.to_string());
             return Err(ClusterError::Response { url, message });
         }
-        serde_json::from_str(&body).map_err(|why| ClusterError::Json { url, why })
+        serde_json::from_str(&body).map_err(|reason| ClusterError::Json { url, why: reason })
     }
 
     /// Sends `POST path` without a body.
@@ -105,7 +105,7 @@ impl HttpClient {
         body: &str,
     ) -> Result<String, ClusterError> {
         let url = format!("http://{node}{path}");
-        let failed = |why| ClusterError::Request { url: url.clone(), why };
+        let failed = |reason| ClusterError::Request { url: url.clone(), why: reason };
         let request =
             ureq::http::Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
         let mut response = request.and_then(|request| self.agent.run(request)).map_err(failed)?;

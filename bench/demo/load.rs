@@ -206,7 +206,7 @@ impl Traffic {
                     return self.record_failure(format!("{node} does not become ready for {key}"));
                 }
                 RequestOutcome::Unreachable => return self.record_failure("no node is reachable".into()),
-                RequestOutcome::Failed(why) => return self.record_failure(why),
+                RequestOutcome::Failed(reason) => return self.record_failure(reason),
             }
         }
     }
@@ -218,8 +218,8 @@ impl Traffic {
         all.find(|node| self.nodes[*node].1.load(Ordering::Relaxed)).unwrap_or(at)
     }
 
-    fn record_failure(&self, why: String) {
+    fn record_failure(&self, reason: String) {
         self.failed.fetch_add(1, Ordering::Relaxed);
-        *self.last_failure.lock() = Some(why);
+        *self.last_failure.lock() = Some(reason);
     }
 }

@@ -147,7 +147,7 @@ impl Playground {
                 let method = if begins { "POST" } else { "DELETE" };
                 HttpClient::new()
                     .order(method, &addresses.http, &path, r#"{"wait":false}"#)
-                    .map_err(|why| DemoError::Refused(why.to_string()))?;
+                    .map_err(|err| DemoError::Refused(err.to_string()))?;
             }
         }
 

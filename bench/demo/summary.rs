@@ -103,6 +103,6 @@ impl fmt::Display for Summary {
             self.requests_repeated,
             self.requests_redirected
         )?;
-        self.last_failure.iter().try_for_each(|why| write!(f, "\nlast failure: {why}"))
+        self.last_failure.iter().try_for_each(|reason| write!(f, "\nlast failure: {reason}"))
     }
 }

@@ -22,16 +22,16 @@ const BACKDATED: Duration = Duration::from_secs(3600);
 pub(crate) enum AuthorityError {
     #[error("{} exists; nothing was changed; {advice}", path.display())]
     Exists { path: PathBuf, advice: &'static str },
-    #[error("{} {why}; nothing was changed; run `tumen certs init` first, or set --dir", path.display())]
-    NoAuthority { path: PathBuf, why: TextError },
+    #[error("{} {reason}; nothing was changed; run `tumen certs init` first, or set --dir", path.display())]
+    NoAuthority { path: PathBuf, reason: TextError },
     #[error("{0}; nothing was changed; ca.crt and ca.key must come from one `tumen certs init`")]
     Mismatch(CredentialsError),
     #[error("{}; nothing was changed; create a new one with `tumen certs init --dir next`", .0.describe())]
     Expired(Expiry),
     #[error("cannot create the certificate: {0}; nothing was changed")]
     Invalid(#[from] rcgen::Error),
-    #[error("cannot write {}: {why}", path.display())]
-    Write { path: PathBuf, why: std::io::Error },
+    #[error("cannot write {}: {reason}", path.display())]
+    Write { path: PathBuf, reason: std::io::Error },
 }
 
 /// Creates an authority that is valid for `days`.
@@ -56,7 +56,7 @@ pub(crate) fn issue(
 ) -> Result<(TlsFiles, Expiry), AuthorityError> {
     let name = nodes[0].as_str();
     let path = dir.join("ca.key");
-    let authority_key = text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
+    let authority_key = text::read_file(&path).map_err(|reason| AuthorityError::NoAuthority { path, reason })?;
     let authority_key = KeyPair::from_pem(&authority_key)?;
 
     let files = files_of(dir, name, "");
@@ -128,5 +128,5 @@ fn write(path: &Path, pem: &str) -> Result<(), AuthorityError> {
 }
 
 fn write_error(path: &Path) -> impl Fn(std::io::Error) -> AuthorityError {
-    |why| AuthorityError::Write { path: path.to_owned(), why }
+    |reason| AuthorityError::Write { path: path.to_owned(), reason }
 }

@@ -85,12 +85,12 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
     // The demonstration and the benchmarks open hundreds of connections too.
     tumen_actors::platform::open_files::raise_limit();
     let matches = help::with_groups(Cli::command()).get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|why| why.format(&mut Cli::command()).exit());
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|err| err.format(&mut Cli::command()).exit());
     match cli.command {
         Command::Node(args) => match (args.has_bank, args.apply_early_flags().config(std::env::vars_os())) {
             (has_bank, Ok(config)) => run_async(node::run_node(config, has_bank)),
-            (_, Err(why)) => {
-                print_error(&why);
+            (_, Err(err)) => {
+                print_error(&err);
                 ExitCode::from(2)
             }
         },
@@ -112,8 +112,8 @@ fn issue_certificate(dir: &Path, nodes: &[NodeName]) -> Result<TlsFiles, Box<dyn
 }
 
 fn exit_code(result: Result<ExitCode, client::CliError>) -> ExitCode {
-    result.unwrap_or_else(|why| {
-        print_error(&why);
+    result.unwrap_or_else(|err| {
+        print_error(&err);
         ExitCode::FAILURE
     })
 }
@@ -121,8 +121,8 @@ fn exit_code(result: Result<ExitCode, client::CliError>) -> ExitCode {
 fn run_async(work: impl Future<Output = ExitCode>) -> ExitCode {
     match runtime::build() {
         Ok(runtime) => runtime.block_on(work),
-        Err(why) => {
-            print_error(&format!("cannot start threads: {why}"));
+        Err(err) => {
+            print_error(&format!("cannot start threads: {err}"));
             ExitCode::FAILURE
         }
     }

@@ -31,7 +31,7 @@ impl Clone for PublicCallError {
             Self::NoQuorum => Self::NoQuorum,
             Self::Fenced { changed } => Self::Fenced { changed: *changed },
             Self::Overloaded => Self::Overloaded,
-            Self::NoPartition(why) => Self::NoPartition(why.clone()),
+            Self::NoPartition(reason) => Self::NoPartition(reason.clone()),
             Self::Timeout { maybe_applied } => Self::Timeout { maybe_applied: *maybe_applied },
             Self::Rejected(text) => Self::Rejected(with(text.clone(), is_in(text))),
             Self::WorkerFailed(text) => Self::WorkerFailed(text.clone()),

@@ -133,10 +133,10 @@ fn deserialize<'de, D: Deserializer<'de>>(
 ) -> Result<Box<Failure>, D::Error> {
     match &Bytes::deserialize(from)?[..] {
         // The frame may have the replies to other calls, so it stays readable.
-        [TAGGED, fields @ ..] => Ok(Failure::read_fields(fields).unwrap_or_else(|why| {
+        [TAGGED, fields @ ..] => Ok(Failure::read_fields(fields).unwrap_or_else(|err| {
             let mut failure = Failure::new(
                 Cause::Refused(RejectReason::Unavailable),
-                format!("its error cannot be read: {why}"),
+                format!("its error cannot be read: {err}"),
             );
             failure.maybe_changed = true;
             failure
@@ -180,7 +180,7 @@ impl From<CallError> for PublicCallError {
             CallError::NoQuorum => Self::NoQuorum,
             CallError::Fenced { changed } => Self::Fenced { changed },
             CallError::Overloaded => Self::Overloaded,
-            CallError::NoPartition(why) => Self::NoPartition(why),
+            CallError::NoPartition(reason) => Self::NoPartition(reason),
             CallError::Timeout { maybe_applied } => Self::Timeout { maybe_applied },
             CallError::Rejected(failure) if failure.has_failed_halfway() => {
                 Self::WorkerFailed(marked(failure.reason(), MARK))
@@ -201,7 +201,7 @@ impl From<PublicCallError> for CallError {
             PublicCallError::NoQuorum => Self::NoQuorum,
             PublicCallError::Fenced { changed } => Self::Fenced { changed },
             PublicCallError::Overloaded => Self::Overloaded,
-            PublicCallError::NoPartition(why) => Self::NoPartition(why),
+            PublicCallError::NoPartition(reason) => Self::NoPartition(reason),
             PublicCallError::Timeout { maybe_applied } => Self::Timeout { maybe_applied },
             PublicCallError::Rejected(text) => {
                 let error = Self::Rejected(read(&text));

@@ -133,9 +133,9 @@ impl KnownKinds {
     /// Derives the numbering of a node that no longer runs, by this program or else by that of a peer. This node may be a
     /// witness, which needs none of the application's kinds.
     fn infer_kind_ids(&self, node: &NodeInfo, has_data: bool) -> Result<KindIdTable, UnknownKindIds> {
-        infer_kind_ids(node, &self.own, has_data).or_else(|why| {
+        infer_kind_ids(node, &self.own, has_data).or_else(|err| {
             let mut programs = self.peers.values().flat_map(|peer| &peer.program);
-            programs.find_map(|program| infer_kind_ids(node, program, has_data).ok()).ok_or(why)
+            programs.find_map(|program| infer_kind_ids(node, program, has_data).ok()).ok_or(err)
         })
     }
 }

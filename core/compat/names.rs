@@ -48,22 +48,22 @@ impl From<Blameless> for Reason {
 
 impl Reason {
     pub(crate) fn blameless(&self) -> Option<Blameless> {
-        let Self::Crashed(why) = self else { return None };
-        Blameless::read(why)
+        let Self::Crashed(reason) = self else { return None };
+        Blameless::read(reason)
     }
 }
 
 impl Exit {
     pub(crate) fn blameless(&self) -> Option<Blameless> {
-        let Self::Failed(why) = self else { return None };
-        Blameless::read(why)
+        let Self::Failed(reason) = self else { return None };
+        Blameless::read(reason)
     }
 }
 
 impl ChildStartError {
     pub(crate) fn blameless(&self) -> Option<Blameless> {
-        let Self::Failed(why) = self else { return None };
-        Blameless::read(why)
+        let Self::Failed(reason) = self else { return None };
+        Blameless::read(reason)
     }
 }
 
@@ -71,15 +71,15 @@ impl NodeReport {
     /// Returns the report for a primary without `Feature::RefusedEnds`, which counts an exit after tumen's rejection as
     /// a failure.
     pub fn without_refused_end(self) -> Self {
-        let Self::Refused { name, claim_number, why, handed } = self else { return self };
-        Self::Ended { name, claim_number, exit: Some(Exit::Failed(why)), handed: Some(handed) }
+        let Self::Refused { name, claim_number, reason, handed } = self else { return self };
+        Self::Ended { name, claim_number, exit: Some(Exit::Failed(reason)), handed: Some(handed) }
     }
 
     /// Returns the report for a primary without `Feature::TaggedFields`, which counts a rejected start as a failure.
     pub fn without_rejection(self) -> Self {
         match self {
-            Self::NotStarted { name, claim_number, why: ChildStartError::Refused(why) } => {
-                Self::NotStarted { name, claim_number, why: ChildStartError::Failed(why) }
+            Self::NotStarted { name, claim_number, reason: ChildStartError::Refused(reason) } => {
+                Self::NotStarted { name, claim_number, reason: ChildStartError::Failed(reason) }
             }
             other => other,
         }

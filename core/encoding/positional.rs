@@ -159,7 +159,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         let longest = &self.input[..self.input.len().min(4)];
         let valid = match std::str::from_utf8(longest) {
             Ok(text) => text,
-            Err(why) => std::str::from_utf8(&longest[..why.valid_up_to()]).unwrap_or_default(),
+            Err(err) => std::str::from_utf8(&longest[..err.valid_up_to()]).unwrap_or_default(),
         };
         let first = valid.chars().next().ok_or_else(|| Error::new("it has an invalid character"))?;
         self.input = &self.input[first.len_utf8()..];
@@ -281,10 +281,10 @@ struct Elements<'a, 'de> {
 }
 
 impl Elements<'_, '_> {
-    fn with_location(&self, why: Error) -> Error {
+    fn with_location(&self, err: Error) -> Error {
         match self.fields.and_then(|fields| fields.get(self.at)) {
-            Some(name) => why.in_field(name),
-            None => why.in_element(self.at),
+            Some(name) => err.in_field(name),
+            None => err.in_element(self.at),
         }
     }
 }
@@ -303,7 +303,7 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
             // The field was added at the end by a later version. serde uses its default, or returns an error for a
             // missing field.
             Err(_) if is_at_end => Ok(None),
-            Err(why) => Err(self.with_location(why)),
+            Err(err) => Err(self.with_location(err)),
             Ok(value) => {
                 self.at += 1;
                 Ok(Some(value))

@@ -719,7 +719,7 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
                 self.at += 1;
                 Ok(Some(value))
             }
-            Err(why) => Err(why.in_element(self.at)),
+            Err(err) => Err(err.in_element(self.at)),
         }
     }
 
@@ -774,10 +774,10 @@ impl<'de> Entries<'_, 'de> {
     }
 
     #[cold]
-    fn with_location(&self, why: Error) -> Error {
+    fn with_location(&self, err: Error) -> Error {
         match self.field {
-            Some(name) => why.in_field(name),
-            None => why,
+            Some(name) => err.in_field(name),
+            None => err,
         }
     }
 }
@@ -791,7 +791,7 @@ impl<'de> MapAccess<'de> for Entries<'_, 'de> {
             Ok(Key::Name(name)) => seed.deserialize(BorrowedStrDeserializer::new(name)),
             Ok(Key::Value) => seed.deserialize(&mut *self.reader),
             Ok(Key::End) => return Ok(None),
-            Err(why) => Err(why),
+            Err(err) => Err(err),
         };
         key.map(Some)
     }
@@ -800,7 +800,7 @@ impl<'de> MapAccess<'de> for Entries<'_, 'de> {
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
         match seed.deserialize(&mut *self.reader) {
             Ok(value) => Ok(value),
-            Err(why) => Err(self.with_location(why)),
+            Err(err) => Err(self.with_location(err)),
         }
     }
 
@@ -827,7 +827,7 @@ impl<'de> MapAccess<'de> for SingleEntry<'_, 'de> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
-        seed.deserialize(&mut *self.reader).map_err(|why| why.in_field(self.name))
+        seed.deserialize(&mut *self.reader).map_err(|err| err.in_field(self.name))
     }
 }
 
@@ -868,12 +868,12 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         if !self.has_value {
             return Err(Error::invalid_type(Unexpected::UnitVariant, &"newtype variant").in_field(self.name));
         }
-        seed.deserialize(self.reader).map_err(|why| why.in_field(self.name))
+        seed.deserialize(self.reader).map_err(|err| err.in_field(self.name))
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
         let head = if self.has_value { self.reader.head()? } else { Head::Seq(Some(0)) };
-        self.reader.seq(head, true, visitor).map_err(|why| why.in_field(self.name))
+        self.reader.seq(head, true, visitor).map_err(|err| err.in_field(self.name))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -882,6 +882,6 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let head = if self.has_value { self.reader.head()? } else { Head::Struct(0) };
-        self.reader.map(head, visitor).map_err(|why| why.in_field(self.name))
+        self.reader.map(head, visitor).map_err(|err| err.in_field(self.name))
     }
 }

@@ -199,8 +199,8 @@ fn fields_are_added_removed_renamed_and_widened() {
     assert_eq!((read.value, read.has_skipped_fields), (new, true));
 
     let new = CartV2 { urgency: 9, product: "tea".into(), count: Some(2), notes: vec!["soon".into()] };
-    let Err(why) = decode::<CartV1>(&encode(&new).unwrap()) else { panic!("there is no item") };
-    assert_eq!(why.to_string(), "missing field `item`");
+    let Err(err) = decode::<CartV1>(&encode(&new).unwrap()) else { panic!("there is no item") };
+    assert_eq!(err.to_string(), "missing field `item`");
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -232,8 +232,8 @@ fn variants_are_known_by_their_names() {
     assert_eq!(decode_as::<_, EventV1>(&added).value, EventV1::Added { item: "tea".into() });
     assert_eq!(decode_as::<_, EventV1>(&EventV2::Renamed("a".into(), "b".into())).value, EventV1::Unknown);
     assert_eq!(decode_as::<_, EventV2>(&EventV1::Cleared).value, EventV2::Cleared { by: None });
-    let why = decode::<EventV2>(&encode(&EventV1::Unknown).unwrap()).unwrap_err().to_string();
-    assert!(why.contains("unknown variant `Unknown`"), "{why}");
+    let reason = decode::<EventV2>(&encode(&EventV1::Unknown).unwrap()).unwrap_err().to_string();
+    assert!(reason.contains("unknown variant `Unknown`"), "{reason}");
 }
 
 #[test]
@@ -397,10 +397,10 @@ fn an_error_names_the_field() {
         number: u8,
     }
     let shop = |number: &'static str| Shop { carts: vec![Pairs { number }] };
-    let why = decode::<Known>(&encode(&shop("secret")).unwrap()).unwrap_err().to_string();
-    assert_eq!(why, "field carts[0].number: invalid type: string, expected u8");
-    let why = decode_positional::<Known>(&bincode(&Shop { carts: vec![Pairs { number: () }] })).unwrap_err();
-    assert!(why.to_string().starts_with("field carts[0]: invalid length 0"), "{why}");
+    let reason = decode::<Known>(&encode(&shop("secret")).unwrap()).unwrap_err().to_string();
+    assert_eq!(reason, "field carts[0].number: invalid type: string, expected u8");
+    let reason = decode_positional::<Known>(&bincode(&Shop { carts: vec![Pairs { number: () }] })).unwrap_err();
+    assert!(reason.to_string().starts_with("field carts[0]: invalid length 0"), "{reason}");
 }
 
 #[test]
@@ -420,10 +420,10 @@ fn fields_at_the_end_that_0_1_0_did_not_write_have_their_defaults() {
     let new = Grown { item: "tea".into(), count: 2, color: None, nothing: (), notes: vec![], urgency: 3 };
     assert_eq!(decode_positional::<Grown>(&bincode(&old)).unwrap(), new);
     assert_eq!(decode_positional::<(u8, Grown)>(&bincode(&(1_u8, &old))).unwrap(), (1, new));
-    let why = decode_positional::<(Grown, u8)>(&bincode(&(&old, 1_u8)));
-    assert!(why.is_err(), "in the midst of a value nothing can be added");
-    let why = decode_positional::<CartV1>(&bincode(&("tea", 2_u32))).unwrap_err().to_string();
-    assert!(why.contains("invalid length 2"), "{why}");
+    let reason = decode_positional::<(Grown, u8)>(&bincode(&(&old, 1_u8)));
+    assert!(reason.is_err(), "in the midst of a value nothing can be added");
+    let reason = decode_positional::<CartV1>(&bincode(&("tea", 2_u32))).unwrap_err().to_string();
+    assert!(reason.contains("invalid length 2"), "{reason}");
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

@@ -162,8 +162,8 @@ struct Elements<'a> {
 impl Elements<'_> {
     #[inline]
     fn push<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        if let Err(why) = value.serialize(&mut *self.writer) {
-            return Err(why.in_element(self.count));
+        if let Err(err) = value.serialize(&mut *self.writer) {
+            return Err(err.in_element(self.count));
         }
         self.count += 1;
         Ok(())
@@ -253,7 +253,7 @@ impl Fields<'_> {
         self.count += 1;
         match value.serialize(&mut *self.writer) {
             Ok(()) => Ok(()),
-            Err(why) => Err(why.in_field(name)),
+            Err(err) => Err(err.in_field(name)),
         }
     }
 
@@ -430,7 +430,7 @@ impl<'a> Serializer for &'a mut Writer {
         self.enter()?;
         self.out.push(tag::VARIANT);
         self.write_name(variant);
-        value.serialize(&mut *self).map_err(|why| why.in_field(variant))?;
+        value.serialize(&mut *self).map_err(|err| err.in_field(variant))?;
         self.depth -= 1;
         Ok(())
     }

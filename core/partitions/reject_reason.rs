@@ -73,13 +73,13 @@ pub enum RejectReason {
 }
 
 /// Creates a [`RejectReason::Other`].
-pub fn refused(why: impl Into<String>) -> CallError {
-    RejectReason::Other.error(why)
+pub fn refused(reason: impl Into<String>) -> CallError {
+    RejectReason::Other.error(reason)
 }
 
 /// Creates a [`RejectReason::Invalid`].
-pub fn invalid(why: impl Into<String>) -> CallError {
-    RejectReason::Invalid.error(why)
+pub fn invalid(reason: impl Into<String>) -> CallError {
+    RejectReason::Invalid.error(reason)
 }
 
 impl RejectReason {

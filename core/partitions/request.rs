@@ -213,10 +213,10 @@ impl CallError {
 pub fn after_doubt(last: CallError) -> CallError {
     match last {
         _ if last.maybe_changed() => last,
-        CallError::Rejected(why) => CallError::WorkerFailed(
+        CallError::Rejected(reason) => CallError::WorkerFailed(
             format!(
                 "an earlier attempt got no answer, and the last one was rejected with \"{}\"",
-                why.reason()
+                reason.reason()
             )
             .into(),
         ),

@@ -118,17 +118,17 @@ impl<'a> Transaction<'a> {
 /// Other nodes recognise these texts by their beginnings.
 #[cold]
 fn partition_full(part: Part) -> CallError {
-    let why = match part {
+    let reason = match part {
         Part::Values => "the key's partition is full; delete keys",
         Part::Entities | Part::Runtime => {
             "the entities of this partition have reached their largest size, or its table is full; nothing changed; delete entities"
         }
     };
-    refused(format!("{why}, or restore a backup into a cluster with more partitions"))
+    refused(format!("{reason}, or restore a backup into a cluster with more partitions"))
 }
 
 fn too_long() -> CallError {
-    let why = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
+    let reason = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
                in several calls";
-    invalid(why)
+    invalid(reason)
 }

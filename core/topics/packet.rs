@@ -312,7 +312,7 @@ mod tests {
         for len in 1..batch.len() {
             // A batch that is truncated between two entries is valid and has fewer entries.
             let cut = all(batch.slice(..len));
-            assert!(cut.as_ref().is_err_and(|why| *why == CUT_OFF) || cut.is_ok_and(|all| all.len() < 4));
+            assert!(cut.as_ref().is_err_and(|err| *err == CUT_OFF) || cut.is_ok_and(|all| all.len() < 4));
         }
         for reply in [
             BatchReply::Restart,

@@ -59,16 +59,16 @@ pub(super) enum UrlError {
     #[error("has only one of sslcert and sslkey; set both")]
     UnpairedCertificate,
     #[cfg(feature = "postgres")]
-    #[error("{why} (it takes parameters from {variables})")]
-    WithVariables { why: Box<Self>, variables: String },
+    #[error("{reason} (it takes parameters from {variables})")]
+    WithVariables { reason: Box<Self>, variables: String },
 }
 
 /// Why the client of a store cannot be created from the node's files and environment.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[cfg(any(feature = "kubernetes", feature = "postgres"))]
-    #[error("{} {why}", path.display())]
-    NoText { path: std::path::PathBuf, why: crate::text::TextError },
+    #[error("{} {reason}", path.display())]
+    NoText { path: std::path::PathBuf, reason: crate::text::TextError },
     #[cfg(any(feature = "kubernetes", feature = "postgres"))]
     #[error("{} must contain one line of text", .0.display())]
     NotOneLine(std::path::PathBuf),
@@ -97,6 +97,6 @@ pub(crate) enum OpenError {
     #[error("tumen cannot check the revocation list {}, the default of sslcrl; move it away", .0.display())]
     RevocationList(std::path::PathBuf),
     #[cfg(feature = "postgres")]
-    #[error("{} cannot be used with {}: {why}", key.display(), certificate.display())]
-    WrongKey { key: std::path::PathBuf, certificate: std::path::PathBuf, why: rustls::Error },
+    #[error("{} cannot be used with {}: {reason}", key.display(), certificate.display())]
+    WrongKey { key: std::path::PathBuf, certificate: std::path::PathBuf, reason: rustls::Error },
 }

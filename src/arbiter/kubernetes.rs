@@ -82,7 +82,7 @@ impl Location for LeaseUrl {
 
     fn open(&self, _: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
         let server = self.server().ok_or(OpenError::UnknownServer)?;
-        read_line(&self.credentials.join("token")).map_err(|why| OpenError::NoToken(Box::new(why)))?;
+        read_line(&self.credentials.join("token")).map_err(|err| OpenError::NoToken(Box::new(err)))?;
         let namespace = match &self.namespace {
             Some(namespace) => namespace.clone(),
             None => read_line(&self.credentials.join("namespace"))?,
@@ -235,7 +235,7 @@ impl Lease {
             let lease = lease.cloned();
             let name = self.name.clone();
             let sending = task::spawn_blocking_io(move || client.send(&name, lease.as_ref()));
-            let (status, body) = sending.await.map_err(|why| why.to_string())??;
+            let (status, body) = sending.await.map_err(|err| err.to_string())??;
             // After another status the server may have stored the Lease, and a repetition would pass for a conflict.
             if status != StatusCode::TOO_MANY_REQUESTS || self.client.pause().is_none() {
                 return Ok((status, body));
@@ -296,13 +296,13 @@ impl Client {
     /// Sends PUT with a Lease, and otherwise GET.
     fn send(&self, name: &str, lease: Option<&Json>) -> Result<(StatusCode, Json), String> {
         // The kubelet replaces the token before it expires.
-        let token = read_line(&self.credentials.join("token")).map_err(|why| why.to_string())?;
+        let token = read_line(&self.credentials.join("token")).map_err(|err| err.to_string())?;
         let bearer = format!("Bearer {token}");
         let idle = self.idle.lock().take();
         let agent = match idle {
             Some(agent) => agent,
             None => {
-                self.new_agent(self.turns.fetch_add(1, Ordering::Relaxed)).map_err(|why| why.to_string())?
+                self.new_agent(self.turns.fetch_add(1, Ordering::Relaxed)).map_err(|err| err.to_string())?
             }
         };
 
@@ -311,7 +311,7 @@ impl Client {
             Some(lease) => agent.put(&url).header("authorization", bearer).send_json(lease),
             None => agent.get(&url).header("authorization", bearer).call(),
         };
-        let describe = |why: ureq::Error| format!("no answer from {url}: {why}");
+        let describe = |err: ureq::Error| format!("no answer from {url}: {err}");
         let mut response = sent.map_err(describe)?;
         let body = response.body_mut().read_to_vec().map_err(describe)?;
         let body = serde_json::from_slice(&body).unwrap_or_default();

@@ -172,7 +172,7 @@ impl Row {
         let values = Values { key: &self.key, ..Values::default() };
         let Some(row) = self.line.run(&statement, values).await? else { return Ok(None) };
 
-        let text = row.try_get(0).map_err(|why| describe(&why))?;
+        let text = row.try_get(0).map_err(|err| describe(&err))?;
         let version_len = if self.line.purpose == Purpose::Copy { START_LEN } else { usize::MAX };
         Ok(text.map(|text| Record::new(text, text.chars().take(version_len).collect::<String>())))
     }
@@ -232,15 +232,15 @@ impl Connection {
     ) -> Result<Option<SimpleQueryRow>, String> {
         let mut result = self.query(statement, values).await;
         // Only now, so that a role without the right to create tables can use one that exists.
-        if result.as_ref().is_err_and(|why| why.code() == Some(&SqlState::UNDEFINED_TABLE)) {
+        if result.as_ref().is_err_and(|err| err.code() == Some(&SqlState::UNDEFINED_TABLE)) {
             let created = self.query(CREATE_TABLE, Values::default()).await;
             // Another node may have created it at the same moment.
             result = self.query(statement, values).await;
-            if let (Err(why), Err(_)) = (&created, &result) {
-                return Err(format!("cannot create the table tumen_arbiter in Postgres: {}", describe(why)));
+            if let (Err(err), Err(_)) = (&created, &result) {
+                return Err(format!("cannot create the table tumen_arbiter in Postgres: {}", describe(err)));
             }
         }
-        result.map_err(|why| format!("Postgres: {}", describe(&why)))
+        result.map_err(|err| format!("Postgres: {}", describe(&err)))
     }
 
     async fn query(&self, statement: &str, values: Values<'_>) -> Result<Option<SimpleQueryRow>, Error> {

@@ -33,7 +33,7 @@ impl ArbiterUrl {
         // A variable that comes from a file often ends with a line break.
         let text = text.trim();
         let parsed = if starts_with_keyword(text) { parse_keywords(text) } else { parse_url(text) };
-        parsed.map_err(|why| why.to_string())
+        parsed.map_err(|err| err.to_string())
     }
 }
 
@@ -99,8 +99,8 @@ pub(super) fn read_line(path: &std::path::Path) -> Result<String, OpenError> {
     use std::io::Read;
     const FILE_LEN_MAX: u64 = 64 * 1024;
 
-    let no_text = |why| OpenError::NoText { path: path.to_owned(), why };
-    let file = std::fs::File::open(path).map_err(|why| no_text(why.into()))?;
+    let no_text = |reason| OpenError::NoText { path: path.to_owned(), reason };
+    let file = std::fs::File::open(path).map_err(|reason| no_text(reason.into()))?;
     let text = crate::text::read(file.take(FILE_LEN_MAX)).map_err(no_text)?;
     let line = text.trim_end_matches(['\r', '\n']);
     if line.is_empty() || line.contains(char::is_control) {

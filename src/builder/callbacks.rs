@@ -51,7 +51,7 @@ impl Strategy for Guarded<dyn Strategy> {
 
     fn assign(&self, problem: &Problem<'_>) -> Result<Layout, AssignError> {
         let assigned = self.guard.call(&self.actor, || self.callback.assign(problem));
-        assigned.map_err(|why| AssignError::Refused(format!("it panicked: {why}")))?
+        assigned.map_err(|err| AssignError::Refused(format!("it panicked: {err}")))?
     }
 }
 
@@ -60,6 +60,6 @@ impl Placement for Guarded<dyn Placement> {
         // The registry of placements turns the panic into the error of the child's start.
         self.guard
             .call(&self.actor, || self.callback.pick_by_traits(request, traits))
-            .unwrap_or_else(|Panic(why)| resume_unwind(Box::new(why)))
+            .unwrap_or_else(|Panic(reason)| resume_unwind(Box::new(reason)))
     }
 }

@@ -66,7 +66,7 @@ async fn start_node(
     if hooks.arbiter.is_none() && hooks.surroundings.is_none() {
         hooks.arbiter = config.open_arbiter()?;
     }
-    config.check_arbiter(hooks.arbiter.is_some()).map_err(|why| Error::Registration(why.into()))?;
+    config.check_arbiter(hooks.arbiter.is_some()).map_err(|err| Error::Registration(err.into()))?;
 
     config
         .check_seeds(hooks.discover.is_some() || hooks.arbiter.is_some() || hooks.surroundings.is_some())?;
@@ -241,18 +241,18 @@ fn placements(registered: Placements, guard: &CallbackGuard) -> Result<Placement
     let named = registered.0.into_iter().map(|(name, placement)| {
         let placement = guard.placement(&name, placement);
         let named = PlacementName::new(&name);
-        named.map(|name| (name, placement)).map_err(|why| ChildError::PlacementName { name, why })
+        named.map(|name| (name, placement)).map_err(|err| ChildError::PlacementName { name, why: err })
     });
     Ok(PlacementRegistry::new(named.collect::<Result<_, _>>()?)?)
 }
 
 async fn bind(what: &'static str, address: &Address, is_dual_stack: bool) -> Result<TcpListener> {
-    let failed = |why| Error::Bind { what, address: address.to_string(), why };
+    let failed = |reason| Error::Bind { what, address: address.to_string(), why: reason };
     if is_dual_stack && address.is_unspecified() {
         match bind_both_families(address.port) {
             Ok(listener) => return Ok(listener),
-            Err(why) if why.kind() == io::ErrorKind::AddrInUse => return Err(failed(why)),
-            Err(why) => tracing::debug!(%why, "{what} listens on IPv4 only"),
+            Err(reason) if reason.kind() == io::ErrorKind::AddrInUse => return Err(failed(reason)),
+            Err(reason) => tracing::debug!(why = %reason, "{what} listens on IPv4 only"),
         }
     }
 
@@ -269,5 +269,5 @@ fn bind_both_families(port: u16) -> io::Result<TcpListener> {
 }
 
 const fn system_error(what: &'static str) -> impl Fn(io::Error) -> Error {
-    move |why| Error::System { what, why }
+    move |reason| Error::System { what, why: reason }
 }

@@ -258,10 +258,10 @@ impl<C> Builder<C> {
 
     /// Registers the kind of child that runs the function, and returns the specification of its children.
     fn register_task(&mut self, name: &str, function: TaskFunction) -> Result<Specification> {
-        let invalid = |why: String| Error::Registration(format!("the task {name:?} {why}"));
-        let kind = Kind::new(name).map_err(|why| invalid(format!("has an invalid name: {why}")))?;
+        let invalid = |err: String| Error::Registration(format!("the task {name:?} {err}"));
+        let kind = Kind::new(name).map_err(|err| invalid(format!("has an invalid name: {err}")))?;
         if let TaskFunction::Scheduled(times, _) = &function {
-            times.validate().map_err(|why| invalid(format!("has an invalid schedule: {why}")))?;
+            times.validate().map_err(|err| invalid(format!("has an invalid schedule: {err}")))?;
         }
 
         let times = match &function {

@@ -344,9 +344,9 @@ fn change_len(row: &Row) -> usize {
 
 pub(super) fn encode_item<T: Serialize + DeserializeOwned>(key: &[u8], item: &T) -> Result<Row> {
     let encode = || {
-        let bytes = encoding::encode(item).map_err(|why| format!("an item cannot be encoded: {why}"))?;
-        encoding::decode::<T>(&bytes).map_err(|why| format!("an item would not read back: {why}"))?;
-        checked_row(key, &bytes).map_err(|why| why.to_string())
+        let bytes = encoding::encode(item).map_err(|err| format!("an item cannot be encoded: {err}"))?;
+        encoding::decode::<T>(&bytes).map_err(|err| format!("an item would not read back: {err}"))?;
+        checked_row(key, &bytes).map_err(|err| err.to_string())
     };
     binding::with(Binding::None, encode).0.map_err(Error::invalid)
 }
@@ -367,9 +367,9 @@ pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, ItemTooLong> 
 
 fn read_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<(T, Reading)> {
     let (decoded, _) = binding::with(Binding::None, || decode_state(row.value()));
-    decoded.map_err(|why| {
+    decoded.map_err(|err| {
         Error::refused(format!(
-            "an item cannot be read: {why}; it stays stored; deploy a version that reads it, or remove it"
+            "an item cannot be read: {err}; it stays stored; deploy a version that reads it, or remove it"
         ))
     })
 }

@@ -137,7 +137,7 @@ impl MessageSender {
         let options = CallOptions { idempotency_key: None, ..options };
         let send = |_, message| router.call(key, CALL, readdressed(CALL, &probe, message).1, options);
         let reply = self.try_paths(name, Encoding::Named, send, |reply| reply.as_ref().err()).await;
-        if reply.is_err_and(|why| RejectReason::of(&why) == Some(RejectReason::UnreadableMessage)) {
+        if reply.is_err_and(|err| RejectReason::of(&err) == Some(RejectReason::UnreadableMessage)) {
             paths.former().entry(name).or_insert_with(|| name.to_owned());
         }
     }

@@ -25,6 +25,6 @@ impl Config {
         let opened = self.arbiter.as_ref().map(|url| url.location.open(&self.cluster, self.arbiter_window));
         opened
             .transpose()
-            .map_err(|why| Error::System { what: "cannot use the arbiter", why: io::Error::other(why) })
+            .map_err(|err| Error::System { what: "cannot use the arbiter", why: io::Error::other(err) })
     }
 }

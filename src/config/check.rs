@@ -22,26 +22,26 @@ impl Config {
             Err(errors) => problems.extend(errors.0),
         }
 
-        let mut refuse = |name: &str, why: &str| {
+        let mut refuse = |name: &str, reason: &str| {
             let line = self.origins.get(name).map(Origin::line).unwrap_or_default();
-            problems.push(Problem(line + why));
+            problems.push(Problem(line + reason));
         };
         if let Err(errors) = self.check_seeds(self.arbiter.is_some()) {
             errors.0.iter().for_each(|problem| refuse("caller", &problem.0));
         }
-        if let Err(why) = self.check_arbiter(self.arbiter.is_some()) {
-            refuse("arbiter", why);
+        if let Err(reason) = self.check_arbiter(self.arbiter.is_some()) {
+            refuse("arbiter", reason);
         }
-        if let Err(why) = self.open_arbiter() {
+        if let Err(reason) = self.open_arbiter() {
             // Only a pod has the credentials for a Lease, and its file is checked before the pod exists.
             if self.arbiter.as_ref().is_some_and(|url| url.show().starts_with("kubernetes:")) {
-                warnings.push(format!("on this machine a node would not start: {why}"));
+                warnings.push(format!("on this machine a node would not start: {reason}"));
             } else {
-                refuse("arbiter", &why.to_string());
+                refuse("arbiter", &reason.to_string());
             }
         }
-        if let Some(why) = self.data_dir_fault() {
-            refuse("data_dir", &why);
+        if let Some(reason) = self.data_dir_fault() {
+            refuse("data_dir", &reason);
         }
 
         if problems.is_empty() { Ok(warnings) } else { Err(ConfigErrors(problems)) }
@@ -50,8 +50,8 @@ impl Config {
     fn data_dir_fault(&self) -> Option<String> {
         let dir = self.data_dir.as_ref()?;
         if self.caller {
-            let why = "has the data of a node, which a caller would withhold from its cluster";
-            return path::has_data(dir).then(|| format!("{} {why}", dir.display()));
+            let reason = "has the data of a node, which a caller would withhold from its cluster";
+            return path::has_data(dir).then(|| format!("{} {reason}", dir.display()));
         }
 
         let existing = dir.ancestors().find(|path| path.exists())?;

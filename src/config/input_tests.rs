@@ -34,7 +34,7 @@ fn layer(source: Source, name: &str, text: &str) -> Layer {
 
 fn resolve(layers: impl IntoIterator<Item = Layer>) -> Result<Config, String> {
     let named = layer(Source::Preset, "name", "node-1");
-    Config::resolve([named].into_iter().chain(layers)).map_err(|why| why.to_string())
+    Config::resolve([named].into_iter().chain(layers)).map_err(|err| err.to_string())
 }
 
 fn variable(name: &str, text: &str) -> Result<Config, String> {
@@ -123,9 +123,9 @@ proptest! {
                     prop_assert_eq!(value.to_lowercase(), expected);
                 }
                 Ok(value) => prop_assert_eq!(value, expected, "{}", setting.name),
-                Err(why) => {
-                    let has_cause = ["minutes or months", "not the URL of an arbiter", "neither a level nor a module"].iter().any(|cause| why.contains(cause));
-                    prop_assert!(has_cause && why.to_lowercase().replace('-', "_").contains(setting.name), "{}", why);
+                Err(err) => {
+                    let has_cause = ["minutes or months", "not the URL of an arbiter", "neither a level nor a module"].iter().any(|cause| err.contains(cause));
+                    prop_assert!(has_cause && err.to_lowercase().replace('-', "_").contains(setting.name), "{}", err);
                 }
             }
         }
@@ -185,8 +185,8 @@ fn a_secret_keeps_the_spelling_that_other_nodes_may_have() {
 
 #[test]
 fn a_flag_is_no_value_of_the_flag_before_it() {
-    let why = resolve([layer(Source::Flag, "data_dir", "--mode=sync")]).unwrap_err();
-    assert!(why.ends_with("--data-dir has no value, because another flag follows it"), "{why}");
+    let reason = resolve([layer(Source::Flag, "data_dir", "--mode=sync")]).unwrap_err();
+    assert!(reason.ends_with("--data-dir has no value, because another flag follows it"), "{reason}");
 }
 
 #[test]
@@ -275,8 +275,8 @@ fn a_check_finds_what_the_start_refuses_or_warns_of() {
         (format!("arbiter = 'postgres://db?password_file={}.gone'", file.display()), "cannot be read"),
         (format!("data_dir = {:?}", file.join("data")), "is a file"),
     ] {
-        let why = check(&text).unwrap_err().to_string();
-        assert!(why.contains("a.toml line 1: ") && why.contains(cause), "{why}");
+        let reason = check(&text).unwrap_err().to_string();
+        assert!(reason.contains("a.toml line 1: ") && reason.contains(cause), "{reason}");
     }
 
     let limits = "disk_limit = '1GB'\nmemory_limit = '1GB'\nmemory_budget = '2GB'";

@@ -103,9 +103,9 @@ impl Layer {
     pub fn file(path: &Path) -> Self {
         match text::read_file(path) {
             Ok(text) => Self::toml(path, &text),
-            Err(why) => {
+            Err(err) => {
                 let mut layer = Self::new(Source::File(path.to_owned()));
-                layer.problems.push(Problem::new(format!("{} {why}", path.display())));
+                layer.problems.push(Problem::new(format!("{} {err}", path.display())));
                 layer
             }
         }
@@ -143,11 +143,11 @@ impl Layer {
 
             match (find_setting(name), value_texts(value.get_ref())) {
                 (None, _) => {
-                    let why = format!("{at}: there is no setting {}{}", visible(name), suggestion(name));
-                    layer.problems.push(Problem::new(why));
+                    let reason = format!("{at}: there is no setting {}{}", visible(name), suggestion(name));
+                    layer.problems.push(Problem::new(reason));
                 }
                 (Some(setting), Ok(texts)) => layer.read(setting, &texts, at),
-                (Some(setting), Err(why)) => layer.refuse(setting, String::new(), at, &why),
+                (Some(setting), Err(reason)) => layer.refuse(setting, String::new(), at, &reason),
             }
         }
 
@@ -236,13 +236,13 @@ impl Layer {
             Ok(()) => {
                 self.origins.insert(setting.name, self.origin(setting, text, location));
             }
-            Err(why) => self.refuse(setting, text, location, &why),
+            Err(err) => self.refuse(setting, text, location, &err),
         }
     }
 
-    fn refuse(&mut self, setting: &'static Setting, text: String, location: String, why: &str) {
+    fn refuse(&mut self, setting: &'static Setting, text: String, location: String, reason: &str) {
         let origin = self.origin(setting, text, location);
-        self.problems.push(Problem::new(format!("{} {why}", origin.subject(setting))));
+        self.problems.push(Problem::new(format!("{} {reason}", origin.subject(setting))));
         self.unparsed.push(setting.name);
     }
 

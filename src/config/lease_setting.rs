@@ -21,7 +21,7 @@ pub(crate) fn parse(value: &str) -> Result<Option<Duration>, InvalidSetting> {
     }
     Duration::parse_input(value)
         .map(Some)
-        .map_err(|why| invalid(value, format!("it {why}, or write {AUTOMATIC}")))
+        .map_err(|err| invalid(value, format!("it {err}, or write {AUTOMATIC}")))
 }
 
 /// Returns whether a value leaves the length to the cluster.
@@ -43,7 +43,7 @@ impl Config {
     /// Checks a new lease of the cluster by the rules of the flag.
     pub(crate) fn check_lease(&self, length: Duration) -> Result<(), InvalidSetting> {
         let bounds = find_setting(NAME).and_then(|setting| setting.bounds);
-        let why = if length < self.lease_min() {
+        let reason = if length < self.lease_min() {
             format!("expected at least {}, which is twice election_timeout_max", self.lease_min().show())
         } else if let Some((low, high)) = bounds.filter(|(low, high)| !length.within(low, high)) {
             format!("expected {low} to {high}")
@@ -53,7 +53,7 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(invalid(&length.show(), why))
+        Err(invalid(&length.show(), reason))
     }
 
     /// Compares the lease that this node was started with, if any, with the cluster's.
@@ -68,6 +68,6 @@ impl Config {
     }
 }
 
-fn invalid(value: &str, why: String) -> InvalidSetting {
-    InvalidSetting::Value { setting: NAME.to_owned(), value: value.to_owned(), why }
+fn invalid(value: &str, reason: String) -> InvalidSetting {
+    InvalidSetting::Value { setting: NAME.to_owned(), value: value.to_owned(), why: reason }
 }

@@ -34,7 +34,7 @@ pub(super) fn mistake(filter: &str) -> Option<String> {
             "{wrong:?} is neither a level nor a module; write {levels} or MODULE=LEVEL, with commas between them"
         ));
     }
-    EnvFilter::builder().parse(directives.join(",")).err().map(|why| why.to_string())
+    EnvFilter::builder().parse(directives.join(",")).err().map(|reason| reason.to_string())
 }
 
 fn is_mistaken(directive: &str) -> bool {

@@ -176,9 +176,9 @@ impl Validator {
                 *secret = Some(file.secret);
                 self.warn_if_short(name, secret.as_ref());
             }
-            Err(why) => {
+            Err(err) => {
                 let subject = self.subject(file_name, None);
-                self.add_problem(name, format!("{subject} {why}"));
+                self.add_problem(name, format!("{subject} {err}"));
             }
         }
     }
@@ -381,10 +381,10 @@ impl Validator {
         );
         if available && config.data_dir.is_some() && !self.invalid.contains(&"data_dir") {
             let subject = self.subject("data_dir", None);
-            let why = "each side of a network partition would keep its own data on disk";
+            let reason = "each side of a network partition would keep its own data on disk";
             self.add_problem(
                 "data_dir",
-                format!("{subject} conflicts with consistency available, because {why}; remove it, or choose --consistency majority"),
+                format!("{subject} conflicts with consistency available, because {reason}; remove it, or choose --consistency majority"),
             );
         }
         if !available && config.is_given("conflicts") {
@@ -437,12 +437,12 @@ impl Validator {
 
     fn check_log_filter(&mut self, config: &mut Config) {
         let subject = self.subject("log_filter", None);
-        if let Some(why) = log_filter::mistake(&config.log_filter) {
+        if let Some(reason) = log_filter::mistake(&config.log_filter) {
             // Other programs read the same variable by their own rules, and this one may not use the filter at all.
             if self.spelling("log_filter", "log_filter") != "RUST_LOG" {
-                return self.add_problem("log_filter", format!("{subject} is not a valid log filter: {why}"));
+                return self.add_problem("log_filter", format!("{subject} is not a valid log filter: {reason}"));
             }
-            self.notes.push(format!("{subject} is ignored, and the default filter applies: {why}"));
+            self.notes.push(format!("{subject} is ignored, and the default filter applies: {reason}"));
             setting("log_filter").default.unwrap_or_default().clone_into(&mut config.log_filter);
         }
     }

@@ -45,8 +45,8 @@ pub(crate) enum SecretFileError {
     Text(#[from] TextError),
     #[error("contains a secret that {0}")]
     FirstInvalid(String),
-    #[error("contains a secret that {why}, after {before} valid ones")]
-    LaterInvalid { why: String, before: usize },
+    #[error("contains a secret that {reason}, after {before} valid ones")]
+    LaterInvalid { reason: String, before: usize },
     #[error("contains more than {SECRETS_MAX} secrets, one per line")]
     TooMany,
     #[error("contains only comments, and no secret; {HOW_TO_QUOTE}")]
@@ -81,9 +81,9 @@ pub(super) fn read(path: &Path) -> Result<SecretFile, SecretFileError> {
 
         // A wrong file may contain one long line. Its beginning is enough to reject it.
         let text = &line.text[..line.text.floor_char_boundary(SECRET_LEN_MAX + 3)];
-        secrets.push(Secret::parse_input(text).map_err(|why| match secrets.len() {
-            0 => SecretFileError::FirstInvalid(why),
-            before => SecretFileError::LaterInvalid { why, before },
+        secrets.push(Secret::parse_input(text).map_err(|reason| match secrets.len() {
+            0 => SecretFileError::FirstInvalid(reason),
+            before => SecretFileError::LaterInvalid { reason, before },
         })?);
         if secrets.len() > SECRETS_MAX {
             return Err(SecretFileError::TooMany);
@@ -201,7 +201,7 @@ mod tests {
         let read = |text: &str| {
             std::fs::write(&path, text).unwrap();
             read(&path)
-                .map_err(|why| why.to_string())
+                .map_err(|err| err.to_string())
                 .map(|file| file.secret.accepted().map(str::to_owned).collect::<Vec<_>>())
         };
         assert_eq!(read("new secret\r\nold secret\r\n"), Ok(vec!["new secret".into(), "old secret".into()]));

@@ -119,7 +119,7 @@ macro_rules! text_values {
         impl Value for $type {
             const SHAPE: &'static str = $shape;
             fn parse(text: &str) -> Result<Self, String> {
-                text.parse().map_err(|why| format!("is invalid: {why}"))
+                text.parse().map_err(|err| format!("is invalid: {err}"))
             }
             fn show(&self) -> String {
                 self.to_string()
@@ -201,8 +201,8 @@ impl Value for Zone {
 
     fn parse(text: &str) -> Result<Self, String> {
         // Zones appear in the same tables and gossip messages as node names, so the same rules apply.
-        NodeName::new(text).map_err(|why| {
-            format!("is not a valid zone: {}", why.to_string().replace("node name", "zone"))
+        NodeName::new(text).map_err(|err| {
+            format!("is not a valid zone: {}", err.to_string().replace("node name", "zone"))
         })?;
         Ok(Self(text.into()))
     }
@@ -221,7 +221,7 @@ impl Value for Labels {
     }
 
     fn parse_all(texts: &[String]) -> Result<Self, String> {
-        Self::new(Value::parse_all(texts)?).map_err(|why| format!("is invalid: {why}"))
+        Self::new(Value::parse_all(texts)?).map_err(|err| format!("is invalid: {err}"))
     }
 
     fn show(&self) -> String {
@@ -260,7 +260,7 @@ impl<T: Value + PartialEq> Value for Vec<T> {
         let mut list = Self::new();
         let entries = texts.iter().flat_map(|text| cleaned(text).split(',')).map(cleaned);
         for text in entries.filter(|text| !text.is_empty()) {
-            let one = T::parse(text).map_err(|why| format!("contains {text:?}, which {why}"))?;
+            let one = T::parse(text).map_err(|err| format!("contains {text:?}, which {err}"))?;
             if !list.contains(&one) {
                 list.push(one);
             }

@@ -89,7 +89,7 @@ impl EntityAddress {
             message.write_named(buffer)
         });
         let body =
-            body.map_err(|why| Error::invalid(format!("the message {name:?} cannot be encoded: {why}")))?;
+            body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))?;
         Ok((body, moved))
     }
 
@@ -180,12 +180,12 @@ impl EntityAddress {
 #[inline]
 pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()> {
     match reply {
-        Err(why)
-            if condition == Condition::IfExists && RejectReason::of(why) == Some(RejectReason::UnreadableMessage) =>
+        Err(err)
+            if condition == Condition::IfExists && RejectReason::of(err) == Some(RejectReason::UnreadableMessage) =>
         {
             Err(Error::refused(format!(
                 "a call that must not create its entity needs a primary with tumen 0.1.7 or later that can read the message; \
-                 retry after the deploy ({why})"
+                 retry after the deploy ({err})"
             )))
         }
         _ => Ok(()),

@@ -159,7 +159,7 @@ impl<E: Entity> EntityContext<E> {
         self.scope
             .reminders
             .set(self.scope.clock.unix(), stored, delay, repeats)
-            .map_err(|why| reminder_error(&why))?;
+            .map_err(|err| reminder_error(&err))?;
         self.scope.record_reminder(stored, subject);
         Ok(())
     }
@@ -235,9 +235,9 @@ pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn reminder_error(why: &ReminderError) -> Error {
+fn reminder_error(err: &ReminderError) -> Error {
     // Capacity is freed when reminders fire, so this error is temporary.
-    if matches!(why, ReminderError::TooMany) { Error::refused(why) } else { Error::invalid(why) }
+    if matches!(err, ReminderError::TooMany) { Error::refused(err) } else { Error::invalid(err) }
 }
 
 /// Returns [`run_handler`] without its types.
@@ -256,7 +256,7 @@ fn run_handler<'a, E: EntityHandler<M>, M: Message>(
         cx.scope.has_handler_begun = true;
         match entity.handle(message, cx).await {
             Ok(reply) => reply_to(M::name(), encode_named(&reply)),
-            Err(why) => Err(cx.fail(why)),
+            Err(err) => Err(cx.fail(err)),
         }
     })
 }
@@ -266,6 +266,6 @@ fn run_handler<'a, E: EntityHandler<M>, M: Message>(
 pub(super) fn read_message<M: Message>(body: &[u8]) -> Result<M, CallError> {
     match encoding::decode(body) {
         Ok(message) => Ok(message),
-        Err(why) => Err(unreadable_message(M::name(), &why)),
+        Err(err) => Err(unreadable_message(M::name(), &err)),
     }
 }

@@ -75,8 +75,8 @@ impl<E: Entity> Effects<'_, E> {
         let incarnation = (P::IS_AWAITED || P::EMITS).then(|| cx.scope.prepare_for_result()).transpose()?;
         let incarnation = incarnation.map(|incarnation| incarnation.to_string());
         let (awaited_by, emits_for) = if P::IS_AWAITED { (incarnation, None) } else { (None, incarnation) };
-        let body = encoding::encode(&Started { id, awaited_by, emits_for, parameters }).map_err(|why| {
-            Error::invalid(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
+        let body = encoding::encode(&Started { id, awaited_by, emits_for, parameters }).map_err(|err| {
+            Error::invalid(format!("the effect {} cannot be encoded: {err}; nothing changed", P::NAME))
         })?;
         let posted = Posted {
             to: &effects::receiver(P::NAME, id.as_u128(), cx.key()),
@@ -151,8 +151,8 @@ impl<P: Effect> Finished<P> {
         }
         let result = match self.result {
             Outcome::Ok(value) => Ok(value),
-            Outcome::Rejected(why) => Err(Error::from(CallError::Rejected(failure::read(&why))).into()),
-            Outcome::Failed(why) => Err(Error::failed(why).into()),
+            Outcome::Rejected(reason) => Err(Error::from(CallError::Rejected(failure::read(&reason))).into()),
+            Outcome::Failed(reason) => Err(Error::failed(reason).into()),
         };
         Ok(Arguments { id, parameters, result })
     }
@@ -209,12 +209,12 @@ impl<P: Effect> EffectType for TypedEffect<P> {
 
     fn give_up(&self, message: DurableMessage<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError> {
         // `finish` rejects a result that is too long, and the entity would then never learn of the failure.
-        let shortened = |why: &str| why[..why.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
+        let shortened = |reason: &str| reason[..reason.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
         let outcome = match error {
-            EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),
+            EffectError::Rejected(reason) => Outcome::Rejected(shortened(reason)),
             // A typed error can't express doubt, so only its text is left.
-            EffectError::RejectedInDoubt(why) => {
-                Outcome::Failed(shortened(&EffectError::RejectedInDoubt(readable(why)).to_string()))
+            EffectError::RejectedInDoubt(reason) => {
+                Outcome::Failed(shortened(&EffectError::RejectedInDoubt(readable(reason)).to_string()))
             }
             other => Outcome::Failed(shortened(&other.to_string())),
         };
@@ -228,9 +228,9 @@ fn readable(rejection: &str) -> String {
 }
 
 fn read<P: Effect>(body: &[u8]) -> Result<Started<P>, EffectError> {
-    encoding::decode(body).map_err(|why| {
+    encoding::decode(body).map_err(|err| {
         EffectError::Refused(format!(
-            "the parameters of the effect {} cannot be read: {why}; deploy a version that can read them",
+            "the parameters of the effect {} cannot be read: {err}; deploy a version that can read them",
             P::NAME
         ))
     })
@@ -245,22 +245,22 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
     // A result that doesn't read back would never reach the entity.
     let encoded = encoding::encode(&Finished { effect, result })
         .and_then(|body| encoding::decode::<Finished<P>>(&body).map(|_| body));
-    let why = match encoded {
+    let reason = match encoded {
         Ok(body) if body.len() <= started.len() + MESSAGE_LEN_MAX => return Ok(Some(body.into())),
         Ok(_) => format!("it has more than {MESSAGE_LEN_MAX} bytes"),
-        Err(why) => why.to_string(),
+        Err(reason) => reason.to_string(),
     };
-    Err(EffectError::Fatal(format!("the effect {} has run, but its result cannot be stored: {why}", P::NAME)))
+    Err(EffectError::Fatal(format!("the effect {} has run, but its result cannot be stored: {reason}", P::NAME)))
 }
 
 fn classify(error: Error, info: &AttemptInfo) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
-        CallError::Rejected(why) if is_rejection => EffectError::Rejected(failure::spell(&why)),
-        CallError::Rejected(why) if why.refusal() == Some(RejectReason::Invalid) => EffectError::Fatal(why.text),
-        CallError::Rejected(why) | CallError::WorkerFailed(why) => {
-            *info.details.lock() = why.details;
-            EffectError::Failed(why.text)
+        CallError::Rejected(reason) if is_rejection => EffectError::Rejected(failure::spell(&reason)),
+        CallError::Rejected(reason) if reason.refusal() == Some(RejectReason::Invalid) => EffectError::Fatal(reason.text),
+        CallError::Rejected(reason) | CallError::WorkerFailed(reason) => {
+            *info.details.lock() = reason.details;
+            EffectError::Failed(reason.text)
         }
         other => EffectError::Failed(other.to_string()),
     }

@@ -98,8 +98,8 @@ impl<E: EntityEvents> EntityRef<E> {
             match watched? {
                 Watched::Missed { id } => Ok(Watched::Missed { id }),
                 Watched::Event { id, event } => {
-                    decode(&event, Encoding::Named).map(|event| Watched::Event { id, event }).map_err(|why| {
-                        Error::refused(format!("the event {id} of {} cannot be read: {why}", E::KIND))
+                    decode(&event, Encoding::Named).map(|event| Watched::Event { id, event }).map_err(|err| {
+                        Error::refused(format!("the event {id} of {} cannot be read: {err}", E::KIND))
                     })
                 }
             }
@@ -147,7 +147,7 @@ impl<E: EntityEvents> EntityRef<E> {
 
 pub(super) fn encode_event<E: EntityEvents>(event: &E::Event) -> Result<Bytes> {
     named_body(&|buffer| encoding::encode_into(event, buffer))
-        .map_err(|why| Error::invalid(format!("an event of {} cannot be encoded: {why}", E::KIND)))
+        .map_err(|err| Error::invalid(format!("an event of {} cannot be encoded: {err}", E::KIND)))
 }
 
 /// Converts a stored event into JSON.

@@ -60,7 +60,7 @@ fn run_query<'a, E: EntityAsyncQuery<M>, M: Message>(
         let answer = entity.answer(message);
         match answer.await {
             Ok(reply) => reply_to(M::name(), encode_named(&reply)),
-            Err(why) => Err(cx.fail(why)),
+            Err(err) => Err(cx.fail(err)),
         }
     })
 }
@@ -68,7 +68,7 @@ fn run_query<'a, E: EntityAsyncQuery<M>, M: Message>(
 fn answer_query<E: EntityAsyncQuery<M>, M: Message>(entity: &E, body: &[u8]) -> Reply {
     match entity.answer(read_message::<M>(body)?).now_or_never() {
         Some(Ok(reply)) => reply_to(M::name(), encode_named(&reply)),
-        Some(Err(why)) => Err(why.into_call_error()),
+        Some(Err(reason)) => Err(reason.into_call_error()),
         None => Err(refused(WAITING_QUERY)),
     }
 }
@@ -259,7 +259,7 @@ fn register_name(
     entity: &'static str,
     as_json: WriteState,
 ) -> Result<Kind, RegistrationError> {
-    let kind = Kind::new(name).map_err(|why| RegistrationError::InvalidKind { entity, why })?;
+    let kind = Kind::new(name).map_err(|reason| RegistrationError::InvalidKind { entity, reason })?;
     if application.json.states.insert(name, as_json).is_some() {
         return Err(RegistrationError::SameKind(kind));
     }
@@ -300,8 +300,8 @@ impl Messages {
         let queries = queries.sorted().map_err(same_name)?;
         if let Some(query) = queries.iter().find(|query| query.limit.is_some()) {
             let name = query.name;
-            let why = "a query waits for no permit; take `&mut self`, or remove the limit";
-            application.problems.push(format!("{name} of the entity {kind} names a limit, but {why}"));
+            let reason = "a query waits for no permit; take `&mut self`, or remove the limit";
+            application.problems.push(format!("{name} of the entity {kind} names a limit, but {reason}"));
         }
         application.add_methods(&handlers);
         application.message_names.extend([names_of(&handlers), names_of(&queries)]);
@@ -422,7 +422,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
             Trigger::Message(message, body) => match messages.handler(E::KIND, message) {
                 Ok(handler) => handler.get::<RunHandler<E>>()(state, cx, body),
                 Err(_) if message == EMIT => ready(cx.scope.emit_for_attempt(&body)).boxed(),
-                Err(why) => ready(Err(why)).boxed(),
+                Err(err) => ready(Err(err)).boxed(),
             },
             Trigger::Timer => match cx.timers.fire() {
                 Some((handler, body, cause)) => {
@@ -441,7 +441,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                 cx.scope.has_handler_begun = true;
                 match state.on_returned(Returned(durable_message), cx).await {
                     Ok(()) => Ok(Bytes::new()),
-                    Err(why) => Err(cx.fail(why)),
+                    Err(err) => Err(cx.fail(err)),
                 }
             }),
             Trigger::Reminder(name) => {

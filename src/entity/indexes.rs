@@ -19,8 +19,8 @@ type ValuesOf<E> = Box<dyn Fn(&E, &str) -> entities::IndexValues + Send + Sync>;
 pub(crate) enum DeclarationError {
     #[error("{kind} has {count} indexes, and at most {INDEXES_MAX} are allowed")]
     TooMany { kind: &'static str, count: usize },
-    #[error("the index {name:?} of {kind} has an invalid name: {why}")]
-    InvalidName { kind: &'static str, name: &'static str, why: NameError },
+    #[error("the index {name:?} of {kind} has an invalid name: {reason}")]
+    InvalidName { kind: &'static str, name: &'static str, reason: NameError },
     #[error("{kind} has two indexes with the name {name:?}: rename one of them")]
     SameName { kind: &'static str, name: &'static str },
     #[error(
@@ -35,7 +35,7 @@ pub(crate) fn check_declarations(kind: &'static str, indexes: &[IndexInfo]) -> R
         return Err(DeclarationError::TooMany { kind, count: indexes.len() });
     }
     for (at, &IndexInfo { name, fingerprint, .. }) in indexes.iter().enumerate() {
-        Kind::new(name).map_err(|why| DeclarationError::InvalidName { kind, name, why })?;
+        Kind::new(name).map_err(|reason| DeclarationError::InvalidName { kind, name, reason })?;
         if indexes[..at].iter().any(|other| other.name == name) {
             return Err(DeclarationError::SameName { kind, name });
         }

@@ -29,7 +29,7 @@ pub(super) fn answer_from_copy<E: Entity + Sync>(
         Some(copy) => copy,
         None => {
             let decoded = state::read_without_items::<E>(record);
-            let copy = Arc::new(decoded.map_err(|why| state::unreadable(record, &why))?);
+            let copy = Arc::new(decoded.map_err(|err| state::unreadable(record, &err))?);
             copies.keep(record, Arc::<E>::clone(&copy));
             copy
         }

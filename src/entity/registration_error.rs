@@ -8,8 +8,8 @@ use super::indexes::DeclarationError;
 /// Why a kind of entity can't be registered. The node does not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RegistrationError {
-    #[error("the entity {entity} has an invalid KIND: {why}")]
-    InvalidKind { entity: &'static str, why: NameError },
+    #[error("the entity {entity} has an invalid KIND: {reason}")]
+    InvalidKind { entity: &'static str, reason: NameError },
     #[error("the kind of entity {0} is registered twice: give one of them another KIND")]
     SameKind(Kind),
     #[error(

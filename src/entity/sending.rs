@@ -119,7 +119,7 @@ impl Outgoing {
             message.write_named(buffer)
         });
         let body =
-            body.map_err(|why| Error::invalid(format!("the message {name:?} cannot be encoded: {why}")))?;
+            body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))?;
         Ok(Self { to: [kind, "/", key].concat(), message: id, name, body })
     }
 

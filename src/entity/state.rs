@@ -106,7 +106,7 @@ fn read_into(
     table: &Table,
     seen: Option<SeenItems>,
 ) -> Result<Reading, CallError> {
-    binding::reading(table, record, seen, || decode(slot, record)).map_err(|why| unreadable(record, &why))
+    binding::reading(table, record, seen, || decode(slot, record)).map_err(|err| unreadable(record, &err))
 }
 
 /// As [`read`], for a state whose collections have their items in memory.
@@ -119,10 +119,10 @@ pub(super) fn read_copy<E: Entity>(copy: EntityCopy) -> Result<E, CallError> {
 fn read_copy_into(slot: &mut dyn Slot, EntityCopy { record, items }: EntityCopy) -> Result<(), CallError> {
     if record.has_collections() {
         // Copied collections are written as their items, so `decode` can't compare their number with that of the handles.
-        read_without_items_into(slot, &record).map_err(|why| unreadable(&record, &why))?;
+        read_without_items_into(slot, &record).map_err(|err| unreadable(&record, &err))?;
         slot.clear();
     }
-    binding::copying(items, || decode(slot, &record)).map_err(|why| unreadable(&record, &why))?;
+    binding::copying(items, || decode(slot, &record)).map_err(|err| unreadable(&record, &err))?;
     Ok(())
 }
 
@@ -154,7 +154,7 @@ fn stored_as_json(copy: EntityCopy) -> Result<Vec<u8>, Error> {
     let record = copy.record.clone();
     match untyped::with_items(copy) {
         Ok(json) => Ok(json.to_string().into_bytes()),
-        Err(why) => Err(Error::refused(format!("the state of {:?} has no JSON form: {why}", record.id()))),
+        Err(err) => Err(Error::refused(format!("the state of {:?} has no JSON form: {err}", record.id()))),
     }
 }
 
@@ -239,14 +239,14 @@ fn decode_or_migrate(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Readi
         Ordering::Less => slot
             .migrate(version, StoredState { bytes, encoding: Encoding::Named })
             .map(|()| Reading::default())
-            .map_err(|why| ReadStateError::Migration(why.to_string())),
+            .map_err(|err| ReadStateError::Migration(err.to_string())),
         Ordering::Greater => Err(ReadStateError::NewerVersion { stored: version, known }),
     }
 }
 
-pub(super) fn unreadable(record: &EntityRecord, why: &ReadStateError) -> CallError {
+pub(super) fn unreadable(record: &EntityRecord, err: &ReadStateError) -> CallError {
     reject_reason::refused(format!(
-        "the state of {:?} cannot be read: {why}; it stays stored; deploy a version that can read it, or show and \
+        "the state of {:?} cannot be read: {err}; it stays stored; deploy a version that can read it, or show and \
          delete it with `tumen entity`",
         record.id()
     ))
@@ -349,7 +349,7 @@ fn complete(
     };
     let completed = seen
         .complete(place, &saved.collections, changed)
-        .map_err(|why| WriteStateError::LosesUnknownData(Box::new(why)))?;
+        .map_err(|err| WriteStateError::LosesUnknownData(Box::new(err)))?;
 
     if let Some(bytes) = completed {
         surplus.has_unknown.set(true);
@@ -361,8 +361,8 @@ fn complete(
 fn check_read_back(spare: &mut dyn Slot, saved: &EncodedState) -> Result<(), WriteStateError> {
     let (decoded, held) = binding::counting(|| spare.read_back(&saved.bytes));
     spare.clear();
-    if let Err(why) = decoded {
-        return Err(WriteStateError::NoReadBack(why));
+    if let Err(err) = decoded {
+        return Err(WriteStateError::NoReadBack(err));
     }
     if held < saved.collections.len() {
         return Err(WriteStateError::LosesCollection);

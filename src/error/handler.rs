@@ -149,8 +149,8 @@ impl Error {
 
     /// Creates a transient rejection, with one of the codes in `UNAVAILABLE`.
     #[cold]
-    pub(crate) fn passing(code: &str, why: String) -> Self {
-        let mut failure = Failure::new(Cause::Refused(RejectReason::Unavailable), why);
+    pub(crate) fn passing(code: &str, reason: String) -> Self {
+        let mut failure = Failure::new(Cause::Refused(RejectReason::Unavailable), reason);
         failure.source = Some(Source { code: code.to_owned(), actor: None });
         CallError::Rejected(failure).into()
     }
@@ -168,7 +168,7 @@ impl Error {
             Self::Call(error @ (PublicCallError::Rejected(_) | PublicCallError::WorkerFailed(_))) => {
                 error.into()
             }
-            Self::Storage(PublicCallError::WorkerFailed(why)) => Self::unable(why).into_call_error(),
+            Self::Storage(PublicCallError::WorkerFailed(reason)) => Self::unable(reason).into_call_error(),
             Self::Storage(error) => return error.into(),
             Self::ReplyLater => CallError::WorkerFailed(self.to_string().into()),
             other => other.pass_on(),

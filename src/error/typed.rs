@@ -90,7 +90,7 @@ impl Error {
     /// only the error's text.
     pub fn typed(name: &str, status: u16, value: &(impl Serialize + Display)) -> Self {
         let message = value.to_string();
-        let why = match serde_json::value::to_raw_value(value) {
+        let reason = match serde_json::value::to_raw_value(value) {
             Ok(value) if value.get().len() <= LEN_MAX => {
                 return Self::Typed(Box::new(TypedError {
                     message,
@@ -101,9 +101,9 @@ impl Error {
                 }));
             }
             Ok(_) => format!("its JSON has more than {LEN_MAX} bytes"),
-            Err(why) => why.to_string(),
+            Err(reason) => reason.to_string(),
         };
-        tracing::warn!(name, error = why, "typed error cannot be encoded, the caller receives its text");
+        tracing::warn!(name, error = reason, "typed error cannot be encoded, the caller receives its text");
         Self::rejected(message)
     }
 }

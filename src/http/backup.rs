@@ -157,7 +157,7 @@ pub(super) async fn stored_example(
     kind: Result<Path<String>, PathRejection>,
     uri: Uri,
 ) -> Result<Json<KeptByKind>, ErrorResponse> {
-    let Path(kind) = kind.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(kind) = kind.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let partitions = Selection::of(&app.node, &uri)?.of_users(&app.node);
     let found = app.node.backups().any_part(&kind, &partitions).await?;
@@ -249,7 +249,7 @@ pub(super) async fn drop_keys(State(app): State<AppState>, uri: Uri) -> Result<S
         .backups()
         .change_keys(orders)
         .await
-        .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+        .map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -284,7 +284,7 @@ pub(super) async fn drop_messages(
         .message_snapshots()
         .drop_messages(partitions)
         .await
-        .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+        .map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -293,7 +293,7 @@ pub(super) async fn read_kind(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> Result<Response, ErrorResponse> {
-    let Path((kind, partition)) = path.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path((kind, partition)) = path.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let partition = user_partition(&app.node, &partition)?;
     let subject = match query::text(&uri, "cut")?.as_deref().map(cut_id).transpose()? {
@@ -325,7 +325,7 @@ pub(super) async fn restore_kind(
     uri: Uri,
     body: Body,
 ) -> Result<Json<Restored>, ErrorResponse> {
-    let Path(kind) = kind.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(kind) = kind.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
     let written =
@@ -347,9 +347,9 @@ pub(super) async fn restore_state(
         )
     })?;
     let upload = tokio::time::timeout(UPLOAD_WITHIN, axum::body::to_bytes(body, STATE_LEN_MAX)).await;
-    let stored = upload.map_err(|why| why.to_string()).and_then(|read| read.map_err(|why| why.to_string()));
+    let stored = upload.map_err(|err| err.to_string()).and_then(|read| read.map_err(|err| err.to_string()));
     let stored =
-        stored.map_err(|why| ErrorResponse::bad_request(format!("the body cannot be read: {why}")))?;
+        stored.map_err(|err| ErrorResponse::bad_request(format!("the body cannot be read: {err}")))?;
     let written =
         target(&app, kind, &uri)?.write_state(stored).await.map_err(ErrorResponse::of_several_writes)?;
     Ok(Json(Restored { written, ..Restored::default() }))
@@ -378,8 +378,8 @@ pub(super) async fn clear_kind(
     let kind = find_kind(&app, &segment(&uri, 2)?)?;
     let partition = user_partition(&app.node, &segment(&uri, 3)?)?.id;
     let (body, _permit) = json_body::read(&app, body, CLEARED_LEN_MAX, "the last deleted key").await?;
-    let Cleared { after } = Parser::new().parse(&body).map_err(|why| {
-        ErrorResponse::bad_request(format!("the body is invalid ({why}); send {{}}, and then each response"))
+    let Cleared { after } = Parser::new().parse(&body).map_err(|err| {
+        ErrorResponse::bad_request(format!("the body is invalid ({err}); send {{}}, and then each response"))
     })?;
     let clear = Clear { restore: restore::require_writing(&app, &uri)?, after: after.unwrap_or_default().0 };
     if !can_replace(&app) {
@@ -441,7 +441,7 @@ fn find_kind(app: &AppState, name: &str) -> Result<Kind, ErrorResponse> {
 }
 
 fn find_subject(name: Result<Path<String>, PathRejection>) -> Result<RecordScope, ErrorResponse> {
-    let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(name) = name.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     RecordScope::named(&name).ok_or_else(|| {
         ErrorResponse::not_found(format!(
             "a backup has no part {name:?}; expected config, meta, children, keys, names or kinds"
@@ -516,10 +516,10 @@ async fn stream_records(source: Source) -> Result<Response, ErrorResponse> {
         let read = source.app.stopping.run_until_cancelled(source.read_page(next)).await;
         let rest = match read.unwrap_or(Err(Error::Stopped)) {
             Ok(page) => Some(RecordStream { source, page, records }),
-            Err(why) => {
+            Err(err) => {
                 let error = shapes::Error {
-                    code: why.code().to_owned(),
-                    message: why.to_string(),
+                    code: err.code().to_owned(),
+                    message: err.to_string(),
                     changed: Some(false),
                 };
                 lines.extend(json_line(&ErrorBody { error }));

@@ -271,7 +271,7 @@ async fn ready(State(app): State<AppState>, uri: Uri) -> Result<Json<shapes::Rea
     app.node.readiness().wait_for_short_changes().await;
     match app.node.readiness().check(crate::node::Probe { all_replicas, tried_actors, arbiter_may_fail }) {
         None => Ok(Json(shapes::Ready { ready: true })),
-        Some(why) => Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why)),
+        Some(reason) => Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", reason)),
     }
 }
 
@@ -367,7 +367,7 @@ async fn partition(
     id: Result<Path<String>, PathRejection>,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(id) = id.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     let partition = Partition::or_directory(known.view(), &id)?;
     let id = partition.id;
@@ -389,7 +389,7 @@ async fn partitions_for_node(
     name: Result<Path<String>, PathRejection>,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(name) = name.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     let partitions = Partition::on(known.view(), &name).ok_or_else(|| no_member(&name))?;
     Ok(tagged_by_view(Some(known.view()), &headers, || responses::partitions(partitions, known.lost())))

@@ -105,7 +105,7 @@ impl Admin<'_> {
         let partitions = client.partition_count().unwrap_or(0);
         let find = Find { index: index.fingerprint, range: RowRange::default(), wanted: Wanted::Status };
         let findings =
-            client.find(&find, STATUS_WITHIN).await.unwrap_or_else(|why| Findings::hindered(why.to_string()));
+            client.find(&find, STATUS_WITHIN).await.unwrap_or_else(|err| Findings::hindered(err.to_string()));
         IndexStatus {
             kind: kind.into(),
             name: index.name.into(),

@@ -140,12 +140,12 @@ impl Request {
                 Some(Withheld::TooLong) => Ok(Outcome::TooLong),
                 Some(Withheld::OtherProgram) => Err(self.not_ready(OTHER_PROGRAM)),
             },
-            Err(why) if is_unknown_type(&why) => Err(with_message_name(why, query.name).into()),
-            Err(why) if RejectReason::of(&why) == Some(RejectReason::UnreadableMessage) => Err(self.not_ready(&format!(
-                "a lookup with a query needs primaries with tumen 0.1.8 or later that can read the query; finish the deploy ({why})"
+            Err(err) if is_unknown_type(&err) => Err(with_message_name(err, query.name).into()),
+            Err(err) if RejectReason::of(&err) == Some(RejectReason::UnreadableMessage) => Err(self.not_ready(&format!(
+                "a lookup with a query needs primaries with tumen 0.1.8 or later that can read the query; finish the deploy ({err})"
             ))),
-            Err(why @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => Ok(Outcome::Replied(Err(why))),
-            Err(why) => Err(Error::from(why)),
+            Err(err @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => Ok(Outcome::Replied(Err(err))),
+            Err(err) => Err(Error::from(err)),
         }
     }
 
@@ -165,7 +165,7 @@ impl Request {
 fn len_of(reply: &Reply) -> usize {
     match reply {
         Ok(body) => body.len(),
-        Err(CallError::Rejected(why) | CallError::WorkerFailed(why)) => why.text.len(),
+        Err(CallError::Rejected(reason) | CallError::WorkerFailed(reason)) => reason.text.len(),
         Err(_) => 0,
     }
 }

@@ -115,7 +115,7 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
                 Function::OfState(function) => function(entity, &mut values),
                 Function::WithKey(function) => function(entity, key, &mut values),
             };
-            catch_panic(run).map_err(|Panic(why)| IndexError::Panicked(why))?;
+            catch_panic(run).map_err(|Panic(reason)| IndexError::Panicked(reason))?;
             Ok(values.encoded)
         };
         Declared { info: self.info(), values_of: Box::new(values_of) }

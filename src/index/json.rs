@@ -50,8 +50,8 @@ impl Indexes {
 impl JsonLookup {
     fn range(&self, parts: &[PartType]) -> Result<RowRange> {
         let type_at = |at: usize| {
-            let why = || format!("the lookup has more parts than the index, which has {}", parts.len());
-            parts.get(at).copied().ok_or_else(|| Error::BadLookup(why()))
+            let reason = || format!("the lookup has more parts than the index, which has {}", parts.len());
+            parts.get(at).copied().ok_or_else(|| Error::BadLookup(reason()))
         };
         let mut leading = Vec::new();
         for (at, text) in self.equal.iter().enumerate() {

@@ -247,8 +247,8 @@ impl Request {
         let mut range = self.range.clone();
         if let Some(cursor) = &self.after {
             if cursor.index != index {
-                let why = "the cursor belongs to another index, or to another version of it; begin at the first page";
-                return Err(Error::BadLookup(why.into()));
+                let reason = "the cursor belongs to another index, or to another version of it; begin at the first page";
+                return Err(Error::BadLookup(reason.into()));
             }
             range.continue_after(&cursor.row, self.is_descending);
         }
@@ -258,7 +258,7 @@ impl Request {
         let client = &self.node.inquiries().indexes;
         let findings = client.find(&Find { index, range, wanted }, client.call_deadline()).await?;
         match findings.refusal() {
-            Some(why) => Err(self.not_ready(&why)),
+            Some(reason) => Err(self.not_ready(&reason)),
             None => Ok(findings),
         }
     }
@@ -273,8 +273,8 @@ impl Request {
         )
     }
 
-    pub(super) fn not_ready(&self, why: &str) -> Error {
-        Error::IndexNotReady(format!("the index {:?} of {} is not ready: {why}", self.index.name, self.kind))
+    pub(super) fn not_ready(&self, err: &str) -> Error {
+        Error::IndexNotReady(format!("the index {:?} of {} is not ready: {err}", self.index.name, self.kind))
     }
 }
 

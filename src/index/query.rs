@@ -125,7 +125,7 @@ where
     }
 
     async fn page(&self) -> Result<QueryPage<V, R, E>> {
-        let query = self.query.as_ref().map_err(|why| Error::BadLookup(why.clone()))?;
+        let query = self.query.as_ref().map_err(|err| Error::BadLookup(err.clone()))?;
         let Replies { rows, next } = self.lookup.request.query(query).await?;
 
         let mut found = Vec::with_capacity(rows.len());
@@ -177,6 +177,6 @@ fn encode(found_kind: &str, kind: &str, message: &dyn NamedMessage) -> Result<En
     let body = named_body(&|buffer| message.write_named(buffer));
     Ok(EncodedQuery {
         name,
-        body: body.map_err(|why| format!("the query {name:?} cannot be encoded: {why}"))?,
+        body: body.map_err(|err| format!("the query {name:?} cannot be encoded: {err}"))?,
     })
 }

@@ -10,7 +10,7 @@ use crate::text::text_of;
 pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     let (first, second) = forms_of(json);
     match (serde_json::from_slice(first), second) {
-        (Err(why), Some(second)) => serde_json::from_slice(second).or(Err(why)),
+        (Err(reason), Some(second)) => serde_json::from_slice(second).or(Err(reason)),
         (read, _) => read,
     }
 }

@@ -64,7 +64,7 @@ impl Directives {
         let text = self.to_string();
         EnvFilter::builder()
             .parse(self.with_moved_modules().to_string())
-            .map_err(|why| LogError::Filter(format!("{text:?} is not a valid log filter: {why}")))
+            .map_err(|err| LogError::Filter(format!("{text:?} is not a valid log filter: {err}")))
     }
 
     fn with_moved_modules(&self) -> Self {

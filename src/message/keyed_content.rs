@@ -23,7 +23,7 @@ impl KeyedContent {
         let name = message.message_type().name;
         let content = message
             .content()
-            .map_err(|why| Error::refused(format!("the message {name:?} cannot be encoded: {why}")))?;
+            .map_err(|err| Error::refused(format!("the message {name:?} cannot be encoded: {err}")))?;
         Ok(Box::new(Self { name, content, source: None, positional: None }))
     }
 

@@ -147,6 +147,6 @@ fn moved_id(entries: &[MessageEntry], message: MessageId) -> Option<MessageId> {
 
 /// The answer of an actor that has no handler for a message.
 #[cold]
-pub(crate) fn rejected(message: MessageId, why: String) -> BoxFuture<'static, Reply> {
-    Box::pin(ready(Err(RejectReason::UnknownMessage(message).error(why))))
+pub(crate) fn rejected(message: MessageId, reason: String) -> BoxFuture<'static, Reply> {
+    Box::pin(ready(Err(RejectReason::UnknownMessage(message).error(reason))))
 }

@@ -38,8 +38,8 @@ impl ArgsWriter {
     /// # Errors
     /// It cannot be encoded.
     pub fn put<T: Serialize>(&mut self, name: &'static str, value: &T) -> Result<(), String> {
-        self.values.insert(name, encode(value, Encoding::Named).map_err(|why| why.to_string())?);
-        self.fingerprints.insert(name, encoding::fingerprint(value).map_err(|why| why.to_string())?);
+        self.values.insert(name, encode(value, Encoding::Named).map_err(|err| err.to_string())?);
+        self.fingerprints.insert(name, encoding::fingerprint(value).map_err(|err| err.to_string())?);
         Ok(())
     }
 
@@ -71,13 +71,13 @@ impl ArgsReader<'_> {
 
         let name = if name == WHOLE { "Args" } else { name };
         if let Some(stored) = stored {
-            return stored.map_err(|why| format!("`{name}`: {why}"));
+            return stored.map_err(|err| format!("`{name}`: {err}"));
         }
         if let Some(default) = default {
             return Ok(default());
         }
         // A missing `Option` is `None`, as in a message.
-        let none = encode(&None::<()>, Encoding::Named).map_err(|why| why.to_string())?;
+        let none = encode(&None::<()>, Encoding::Named).map_err(|err| err.to_string())?;
         encoding::decode(&none).map_err(|_| format!("they lack `{name}`; give that parameter a #[default]"))
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn read<C: Child>(stored: &[u8]) -> Result<C::Args, ArgsError> {
     let mut reader = ArgsReader { named: encoding::decode(named).ok(), positional };
     // A program that was written for positions may have renamed a parameter or a field.
     C::read_child_args(&mut reader)
-        .or_else(|why| encoding::decode_positional(positional).map_err(|_| ArgsError::Parameter(why)))
+        .or_else(|err| encoding::decode_positional(positional).map_err(|_| ArgsError::Parameter(err)))
 }
 
 /// Converts the arguments of an HTTP request.

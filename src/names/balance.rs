@@ -45,7 +45,7 @@ impl Node {
     /// Moves the next children, and waits until they run.
     pub(crate) async fn take_rebalance_step(&self) -> Result<ChildBalance> {
         let outcome = self.names().mover().take_rebalance_step().await;
-        let why = if let Some(name) = outcome.down {
+        let reason = if let Some(name) = outcome.down {
             format!("the child {name} does not run")
         } else if let Some((node, kind)) = outcome.unfit.first() {
             format!("children of the kind {kind} do not start on {}", node.node)
@@ -56,7 +56,7 @@ impl Node {
         } else {
             return Ok(ChildBalance { moved: outcome.moved, ..self.balance_of_children() });
         };
-        Err(Error::failed(format!("{why}, so no further ones move; earlier moves stay; see `tumen doctor`")))
+        Err(Error::failed(format!("{reason}, so no further ones move; earlier moves stay; see `tumen doctor`")))
     }
 }
 

@@ -251,7 +251,7 @@ impl<C> fmt::Debug for ChildClient<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.address.name {
             Ok(name) => write!(f, "ChildClient({name})"),
-            Err(why) => write!(f, "ChildClient({why})"),
+            Err(err) => write!(f, "ChildClient({err})"),
         }
     }
 }
@@ -361,13 +361,13 @@ async fn call_prepared(
     if let Some(child) = &address.on_demand {
         return child.call(node, prepared, options).await;
     }
-    let name = address.name.as_ref().map_err(|why| *why)?;
+    let name = address.name.as_ref().map_err(|err| *err)?;
     node.name_client().call_prepared(Recipient { name, shard: address.shard }, prepared, options).await
 }
 
 fn recipient_of<C>(client: &ChildClient<C>) -> Result<Recipient<'_>, NameLenError> {
     count_key(client);
-    let name = client.address.name.as_ref().map_err(|why| *why)?;
+    let name = client.address.name.as_ref().map_err(|err| *err)?;
     Ok(Recipient { name, shard: client.address.shard })
 }
 

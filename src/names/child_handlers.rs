@@ -95,7 +95,7 @@ impl<C> fmt::Debug for ChildHandlers<C> {
 
 /// Returns the validated name of the kind.
 pub(crate) fn kind_of<C: Child>() -> Result<Kind, ChildError> {
-    Kind::new(C::KIND).map_err(|why| ChildError::Kind { child: type_name::<C>(), why })
+    Kind::new(C::KIND).map_err(|err| ChildError::Kind { child: type_name::<C>(), why: err })
 }
 
 /// Converts a kind of child, with its start function and its message types, into an untyped value.
@@ -143,17 +143,17 @@ async fn start_child<C: Child>(
     info: ChildStartInfo,
 ) -> Result<Box<dyn ChildHost>, FactoryError> {
     let args = arguments::read::<C>(&info.args)
-        .map_err(|why| FactoryError::Failed(format!("the arguments cannot be read: {why}")))?;
+        .map_err(|err| FactoryError::Failed(format!("the arguments cannot be read: {err}")))?;
     let mut cx = ChildContext::new(info, node.wait().await);
     if let Some((set, index)) = shards::set_of(cx.name()) {
         let shard = cx.node_handle().shard_client().place_in(&set, index);
         cx.shard = Some(shard.map_err(FactoryError::Failed)?);
     }
-    let child = C::start(args, &mut cx).await.inspect_err(|why| sources::log(why, "start of a child"));
-    let child = child.map_err(|why| match why {
+    let child = C::start(args, &mut cx).await.inspect_err(|err| sources::log(err, "start of a child"));
+    let child = child.map_err(|err| match err {
         Error::Ignore => FactoryError::Ignored,
-        why if why.is_passing() => FactoryError::Refused(why.to_string()),
-        why => FactoryError::Failed(why.to_string()),
+        err if err.is_passing() => FactoryError::Refused(err.to_string()),
+        err => FactoryError::Failed(err.to_string()),
     })?;
     match cx.take_requested_end() {
         None => {
@@ -161,7 +161,7 @@ async fn start_child<C: Child>(
             Ok(Box::new(TypedChild { child, cx, table }))
         }
         Some(Ok(())) => Err(FactoryError::Ignored),
-        Some(Err(why)) => Err(FactoryError::Failed(why.text)),
+        Some(Err(err)) => Err(FactoryError::Failed(err.text)),
     }
 }
 

@@ -81,8 +81,8 @@ impl<C> ChildContext<C> {
 
     /// Makes the child crash. The child exits after it has replied to the current message. It is then restarted, unless
     /// it is a temporary child.
-    pub fn fail(&mut self, why: impl Display) {
-        self.fail_with(Failure::of(why));
+    pub fn fail(&mut self, reason: impl Display) {
+        self.fail_with(Failure::of(reason));
     }
 
     pub(super) fn fail_with(&mut self, failure: Failure) {

@@ -90,8 +90,8 @@ impl Inbox {
         let found = by_message.get(&delivery.message).or_else(|| by_message.get(&moved()?)).cloned();
         drop(by_message);
         let Some(MessageType { encoding, convert, .. }) = found else {
-            let why = format!("the actor does not receive messages of type {}", delivery.message);
-            return Err(RejectReason::UnknownMessage(delivery.message).error(why));
+            let reason = format!("the actor does not receive messages of type {}", delivery.message);
+            return Err(RejectReason::UnknownMessage(delivery.message).error(reason));
         };
         convert(&delivery.body, encoding)
     }

@@ -76,7 +76,7 @@ impl OnDemand {
     }
 
     fn state(&self, node: &Node) -> String {
-        let why = node.name_client().why_not_running(&self.name);
-        why.unwrap_or_else(|| format!("the child {} did not start in time", self.name))
+        let reason = node.name_client().reason_not_running(&self.name);
+        reason.unwrap_or_else(|| format!("the child {} did not start in time", self.name))
     }
 }

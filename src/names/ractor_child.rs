@@ -87,7 +87,7 @@ impl<K: RactorChild> Ractor<K> {
         let exit = self.linked.exit();
         match &exit {
             Some(Ok(())) => cx.stop(),
-            Some(Err(why)) => cx.fail_with(why.clone().into()),
+            Some(Err(reason)) => cx.fail_with(reason.clone().into()),
             None => {}
         }
         exit
@@ -106,7 +106,7 @@ impl<K: RactorChild> Child for Ractor<K> {
             .spawn_actor(K::KIND, registry_name, actor, arguments, true, failure_of_actor)
             .await
             .map(|linked| Self { linked, unfinished: None })
-            .map_err(|why| not_spawned(&why, why.to_string()))
+            .map_err(|err| not_spawned(&err, err.to_string()))
     }
 
     fn remaining_child_work<'a>(&'a mut self, cx: &'a mut ChildContext<Self>) -> Option<BoxFuture<'a, ()>> {
@@ -166,7 +166,7 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         match (replied, self.follow_exit(cx)) {
             (Ok(value), _) if has_port => caller.send(value),
             _ if !is_sent => caller.fail(Error::refused("the actor has ended; nothing changed; retry")),
-            (_, Some(Err(why))) => caller.fail(Error::failed(why)),
+            (_, Some(Err(reason))) => caller.fail(Error::failed(reason)),
             (Ok(value), _) => caller.send(value),
             (Err(TryRecvError::Closed), _) => caller.fail(Error::failed("the actor dropped the reply port")),
             (Err(TryRecvError::Empty), _) => {

@@ -108,11 +108,11 @@ impl SavedState {
     pub fn get<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         let stored = self.node.names().table().saved_state(&self.name);
         let state = stored.map(|stored| encoding::decode(&stored)).transpose();
-        state.map_err(|why| Error::refused(format!("the saved state of {} cannot be read: {why}", self.name)))
+        state.map_err(|err| Error::refused(format!("the saved state of {} cannot be read: {err}", self.name)))
     }
 
     async fn send(self, encoded: Result<Vec<u8>, encoding::Error>, sequence: u64) -> Result<()> {
-        let state = encoded.map_err(|why| self.refusal(&why.to_string()))?;
+        let state = encoded.map_err(|err| self.refusal(&err.to_string()))?;
         if state.len() > VALUE_LEN_MAX {
             let len = state.len();
             return Err(self.refusal(&format!(
@@ -159,7 +159,7 @@ impl SavedState {
         Ok(())
     }
 
-    fn refusal(&self, why: &str) -> Error {
-        Error::refused(format!("the state of {} was not saved: {why}", self.name))
+    fn refusal(&self, err: &str) -> Error {
+        Error::refused(format!("the state of {} was not saved: {err}", self.name))
     }
 }

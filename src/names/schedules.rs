@@ -129,14 +129,14 @@ impl<C> ChildContext<C> {
     where
         C: Receive<M>,
     {
-        let body = encode_named(&message).map_err(|why| format!("its message {why}"));
+        let body = encode_named(&message).map_err(|err| format!("its message {err}"));
         drop(message);
         body.and_then(|body| {
             let message =
                 ScheduledMessage { handler: handler_of::<C, M>(), limit: M::CONCURRENCY_LIMIT, body };
             self.add_schedule(name, times.into(), message)
         })
-        .map_err(|why| Error::refused(format!("the schedule {name:?} was not set: {why}")))
+        .map_err(|err| Error::refused(format!("the schedule {name:?} was not set: {err}")))
     }
 
     /// Cancels a schedule and forgets its last run, even if only a previous instance had set it. Returns whether this
@@ -167,10 +167,10 @@ impl<C> ChildContext<C> {
     }
 
     fn add_schedule(&mut self, name: &str, times: Schedule, message: ScheduledMessage) -> Result<(), String> {
-        Kind::new(name).map_err(|why| format!("its name is invalid: {why}"))?;
+        Kind::new(name).map_err(|err| format!("its name is invalid: {err}"))?;
         let node = self.node_handle();
         let stored = || stored_times(node, &key_of(self.name()), name);
-        let times = times.check(&stored).map_err(|why| why.to_string())?;
+        let times = times.check(&stored).map_err(|err| err.to_string())?;
         // The clock has no say: a child that could start yesterday must start today, and may have a run to make up.
         if times.after(0, 0) == u64::MAX {
             return Err("it would never run".into());

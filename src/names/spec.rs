@@ -247,14 +247,14 @@ impl ChildSpec {
             ));
         }
         let placing =
-            placing.map_err(|why| Error::refused(format!("the child's placement is invalid: {why}")))?;
+            placing.map_err(|err| Error::refused(format!("the child's placement is invalid: {err}")))?;
 
         let mut spec = Specification::new(kind, args, restart);
         spec.limit = RestartLimit::of(restarts_max, window);
         spec.keeps_state = keeps_state;
         let spec = spec
             .placed(needs, placing)
-            .map_err(|why| Error::invalid(format!("the child's needs are invalid: {why}")))?;
+            .map_err(|err| Error::invalid(format!("the child's needs are invalid: {err}")))?;
         for len in [spec.args.len(), value.len()] {
             if len > VALUE_LEN_MAX {
                 return Err(Error::Name(Refused::TooLong(len).into()));
@@ -267,7 +267,7 @@ impl ChildSpec {
     pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Specification, Bytes)> {
         let kind = kind_of::<C>().map_err(Error::refused)?;
         let args = arguments::write::<C>(args)
-            .map_err(|why| Error::refused(format!("the child's arguments {why}")))?;
+            .map_err(|err| Error::refused(format!("the child's arguments {err}")))?;
         self.of(kind, args)
     }
 }

@@ -144,10 +144,10 @@ async fn a_child_says_itself_that_it_is_over() {
     assert_eq!(one.exit_request(), Some(Ok(())));
     assert_eq!(call(&mut *one, &Action::Refuse).await, Err(CallError::Rejected("not today".into())));
     assert_eq!(call(&mut *one, &Action::Stop).await, Ok(1), "its last words were called once before");
-    let Err(CallError::Rejected(why)) = call(&mut *one, &say("")).await else {
+    let Err(CallError::Rejected(reason)) = call(&mut *one, &say("")).await else {
         panic!("it receives no text")
     };
-    assert!(why.text.starts_with("fickle does not receive"), "{why}");
+    assert!(reason.text.starts_with("fickle does not receive"), "{reason}");
 }
 
 #[tokio::test]
@@ -162,8 +162,8 @@ async fn a_start_may_refuse_or_fail() {
         assert_eq!(made.err(), Some(refused), "{how}");
     }
     let unreadable = ChildStartInfo { args: Bytes::from_static(b"\x01"), ..child_info(&"", b"") };
-    let why = start_child::<Fickle>(|c| c, unreadable).await.err();
-    assert!(matches!(&why, Some(FactoryError::Failed(why)) if why.contains("arguments")), "{why:?}");
+    let reason = start_child::<Fickle>(|c| c, unreadable).await.err();
+    assert!(matches!(&reason, Some(FactoryError::Failed(reason)) if reason.contains("arguments")), "{reason:?}");
 }
 
 #[derive(Serialize, Deserialize)]
@@ -196,13 +196,13 @@ impl Child for Nameless {
 
 #[test]
 fn a_kind_that_cannot_be_hosted_is_refused_with_the_reason() {
-    let why = child_kind::<Fickle>(&mut Application::without_node(), |c| {
+    let reason = child_kind::<Fickle>(&mut Application::without_node(), |c| {
         c.receives::<Action>().receives::<Action>().receives::<Other>()
     })
     .unwrap_err();
-    assert!(matches!(why, ChildError::Message { kind: "fickle", name: "do", .. }), "{why}");
-    let why = child_kind::<Nameless>(&mut Application::without_node(), |c| c).unwrap_err();
-    assert!(why.to_string().contains("Nameless has an invalid KIND"), "{why}");
+    assert!(matches!(reason, ChildError::Message { kind: "fickle", name: "do", .. }), "{reason}");
+    let reason = child_kind::<Nameless>(&mut Application::without_node(), |c| c).unwrap_err();
+    assert!(reason.to_string().contains("Nameless has an invalid KIND"), "{reason}");
 }
 
 #[test]

@@ -509,14 +509,14 @@ impl Node {
     /// expired.
     /// [`Error::System`]: the node was stopped, and could not store the last copy of the children in its arbiter.
     pub async fn ended(&self) -> Result<()> {
-        self.runtime().ended().await.map_or_else(|| self.stop_outcome(), |why| Err(Error::Ended(why)))
+        self.runtime().ended().await.map_or_else(|| self.stop_outcome(), |reason| Err(Error::Ended(reason)))
     }
 
     /// Returns an error if the stop may have lost what the arbiter was to keep.
     pub(super) fn stop_outcome(&self) -> Result<()> {
-        let Some(why) = self.runtime().last_copy_failure() else { return Ok(()) };
+        let Some(reason) = self.runtime().last_copy_failure() else { return Ok(()) };
         let what = "the node has stopped without storing the last copy of the children, so their latest changes may be lost";
-        Err(Error::System { what, why: std::io::Error::other(why) })
+        Err(Error::System { what, why: std::io::Error::other(reason) })
     }
 }
 

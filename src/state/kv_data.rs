@@ -158,11 +158,11 @@ impl KvData<'_> {
                         done.overwritten += u64::from(!new);
                         done.changed = true;
                     }
-                    Err(why) => failed = failed.or(Some(why)),
+                    Err(reason) => failed = failed.or(Some(reason)),
                 }
             }
-            if let Some(why) = failed {
-                return Err(FailedImport { done, why });
+            if let Some(reason) = failed {
+                return Err(FailedImport { done, why: reason });
             }
         }
         Ok(done)

@@ -48,12 +48,12 @@ impl<T> Stream for ReplyStream<T> {
         let error = match ready!(reader.poll_item(cx)) {
             Ok(item) => match (self.read_item)(&item, Encoding::Named) {
                 Ok(item) => return Poll::Ready(Some(Ok(item))),
-                Err(why) => Some(Error::failed(format!("an item of the stream cannot be read: {why}"))),
+                Err(err) => Some(Error::failed(format!("an item of the stream cannot be read: {err}"))),
             },
             Err(End::Complete) => None,
             // The handler that opened the stream has succeeded.
-            Err(End::Failed(why)) => Some(why.after_change().into()),
-            Err(End::Cut(why)) => Some(Error::StreamCut(why)),
+            Err(End::Failed(err)) => Some(err.after_change().into()),
+            Err(End::Cut(err)) => Some(Error::StreamCut(err)),
         };
         self.reader = None;
         Poll::Ready(error.map(Err))

@@ -141,8 +141,8 @@ async fn send_encoded(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> R
 
 /// Aborts a stream whose item can't be sent, so that it has no gap.
 fn check_item(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<Bytes> {
-    sendable(encoded).or_else(|why| {
-        fail(sender, Error::failed(why), false)?;
+    sendable(encoded).or_else(|err| {
+        fail(sender, Error::failed(err), false)?;
         Err(Error::StreamClosed)
     })
 }
@@ -153,13 +153,13 @@ fn sendable(encoded: Result<Bytes, EncodeError>) -> Result<Bytes, String> {
         Ok(_) | Err(EncodeError::TooLong(_)) => {
             Err("an item of the stream exceeds 1 MiB; split it".to_owned())
         }
-        Err(why) => Err(format!("an item of the stream {why}")),
+        Err(err) => Err(format!("an item of the stream {err}")),
     }
 }
 
 fn fail(sender: &Sender, error: Error, reads_fields: bool) -> Result<()> {
     let end = match error {
-        Error::StreamCut(why) => End::Cut(why),
+        Error::StreamCut(reason) => End::Cut(reason),
         other => End::Failed(other.into_call_error().after_change().for_peer(reads_fields)),
     };
     if codec::packed_len(&end) > ITEM_LEN_MAX {

@@ -111,7 +111,7 @@ struct Collector(ureq::Agent);
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let warn = |error: &dyn std::fmt::Display| tracing::warn!(%error, "spans not exported");
-        let (head, mut body) = self.0.run(request.map(Vec::from)).inspect_err(|why| warn(why))?.into_parts();
+        let (head, mut body) = self.0.run(request.map(Vec::from)).inspect_err(|err| warn(err))?.into_parts();
         if !head.status.is_success() {
             warn(&head.status);
         }

@@ -38,7 +38,7 @@ pub fn install_metrics() -> Result<()> {
             recorder.run_upkeep();
         }
     });
-    upkeep.map(drop).map_err(|why| Error::System { what: "cannot start the thread for metrics", why })
+    upkeep.map(drop).map_err(|err| Error::System { what: "cannot start the thread for metrics", why: err })
 }
 
 /// The application's metrics in the format of Prometheus.

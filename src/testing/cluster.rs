@@ -480,7 +480,7 @@ impl TestCluster {
     pub async fn upgrade(&self) {
         self.note(format_args!("upgrade"));
         let outcome = self.any_node().admin().upgrade_cluster().await;
-        outcome.unwrap_or_else(|why| panic!("the TestCluster was not upgraded: {why}"));
+        outcome.unwrap_or_else(|err| panic!("the TestCluster was not upgraded: {err}"));
     }
 
     /// Waits until the reachable nodes are ready, agree on a partition assignment that excludes the other nodes, and
@@ -500,10 +500,10 @@ impl TestCluster {
     pub async fn settle(&self) {
         let begun = Instant::now();
         let mut stability = Stability::new();
-        while let Err(why) = stability.check(self) {
+        while let Err(err) = stability.check(self) {
             assert!(
                 begun.elapsed() < SETTLE_WITHIN,
-                "the TestCluster did not settle within {SETTLE_WITHIN:?}: {why}"
+                "the TestCluster did not settle within {SETTLE_WITHIN:?}: {err}"
             );
             sleep(CHECK_EVERY).await;
         }
@@ -533,8 +533,8 @@ impl TestCluster {
 
     fn check_settled(&self) -> Result<Arc<Snapshot>, String> {
         let nodes = self.reachable();
-        if let Some((node, why)) = nodes.iter().find_map(|node| Some((node, node.not_ready()?))) {
-            return Err(format!("{} is not ready: {why}", node.name()));
+        if let Some((node, reason)) = nodes.iter().find_map(|node| Some((node, node.not_ready()?))) {
+            return Err(format!("{} is not ready: {reason}", node.name()));
         }
         let snapshot = nodes.first().and_then(Node::snapshot).ok_or("no node is reachable")?;
         let others = snapshot.members.iter().filter(|member| member.name().as_str() != exploration::CLIENT);
@@ -560,7 +560,7 @@ impl TestCluster {
             None => builder.simulated(simulation).start().await,
         };
 
-        let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
+        let node = node.unwrap_or_else(|err| panic!("node-{number} did not start: {err}"));
         self.install_injector(number, &node);
         Member { node, is_running: true, is_isolated: false, is_removed: false, disk }
     }

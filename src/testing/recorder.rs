@@ -105,7 +105,7 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
             Ok(value) => {
                 history.record_reply(&id, now, as_reply(value)).expect("the reply fits the operation");
             }
-            Err(why) if why.changed() == Some(false) => history.record_rejection(&id),
+            Err(err) if err.changed() == Some(false) => history.record_rejection(&id),
             Err(_) => {}
         });
         result

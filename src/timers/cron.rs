@@ -27,7 +27,7 @@ pub(crate) struct CronSchedule {
 
 impl CronSchedule {
     pub(crate) fn new(expression: &str, clock: Clock) -> Result<Self> {
-        let refused = |why| Error::refused(format!("the timer was not set: {why}"));
+        let refused = |reason| Error::refused(format!("the timer was not set: {reason}"));
         let times = CronTimes::parse(expression).map_err(refused)?;
         times.check_unambiguous().map_err(refused)?;
         if times.next_after(0).is_none() {
@@ -60,9 +60,9 @@ impl CronSchedule {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidCron {
     #[error(
-        "{expression:?} is not a cron expression: {why}; \"30 4 * * MON\" and \"CRON_TZ=Asia/Tokyo 0 8 * * *\" are examples"
+        "{expression:?} is not a cron expression: {reason}; \"30 4 * * MON\" and \"CRON_TZ=Asia/Tokyo 0 8 * * *\" are examples"
     )]
-    Fields { expression: String, why: CronError },
+    Fields { expression: String, reason: CronError },
     #[error("{0:?} is not a time zone; use a name of the IANA database, such as \"Europe/Berlin\"")]
     Zone(String),
     #[error("its cron expression is ambiguous: {0}")]
@@ -84,14 +84,14 @@ impl CronTimes {
     pub(crate) fn parse(expression: &str) -> Result<Self, InvalidCron> {
         let (zone, fields) = split_zone(expression)?;
         let Reading { cron, remark } = dialect::read(fields)
-            .map_err(|why| InvalidCron::Fields { expression: expression.to_owned(), why })?;
+            .map_err(|reason| InvalidCron::Fields { expression: expression.to_owned(), reason })?;
         Ok(Self { cron, zone, remark })
     }
 
     /// Rejects an expression that only a stored schedule may keep.
     pub(crate) fn check_unambiguous(&self) -> Result<(), InvalidCron> {
         match &self.remark {
-            Some(Remark::Refused(why)) => Err(InvalidCron::Ambiguous(why.clone())),
+            Some(Remark::Refused(reason)) => Err(InvalidCron::Ambiguous(reason.clone())),
             _ => Ok(()),
         }
     }

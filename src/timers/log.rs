@@ -92,20 +92,20 @@ impl ScheduleLog {
     /// Warns of an expression that needs a look. `was_stored_plain`: an older node has stored the same one.
     pub(crate) fn warn_of_remark(&self, set: &ChildSchedule<'_>, was_stored_plain: bool) {
         let ChildSchedule { child: name, schedule, times, remark } = *set;
-        let (event, why) = match remark {
+        let (event, reason) = match remark {
             Some(Remark::Changed(rule)) if was_stored_plain => {
                 ("stored schedule runs on other days than before tumen 0.1.8", *rule)
             }
-            Some(Remark::Doubtful(why)) => ("schedule has two readings, Sunday counts as 0", why.as_str()),
-            Some(Remark::Refused(why)) => {
-                ("stored schedule keeps its times, but a new one like it is refused", why.as_str())
+            Some(Remark::Doubtful(reason)) => ("schedule has two readings, Sunday counts as 0", reason.as_str()),
+            Some(Remark::Refused(reason)) => {
+                ("stored schedule keeps its times, but a new one like it is refused", reason.as_str())
             }
             Some(Remark::Changed(_)) | None => return,
         };
         if self.warnings.admit(times) {
-            tracing::warn!(target: TARGET, name, schedule, times, why, "{event}");
+            tracing::warn!(target: TARGET, name, schedule, times, why = reason, "{event}");
         } else {
-            tracing::debug!(target: TARGET, name, schedule, times, why, "{event}");
+            tracing::debug!(target: TARGET, name, schedule, times, why = reason, "{event}");
         }
     }
 }

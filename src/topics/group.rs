@@ -245,7 +245,7 @@ impl<M: Message> Group<M> {
             let member = RemoteRef::of(member);
             match EncodedMessage::reply(encoding, reply).decode::<M>() {
                 Ok(reply) => outcome.replies.push((member, reply)),
-                Err(why) => outcome.silent.push((member, why)),
+                Err(err) => outcome.silent.push((member, err)),
             }
         }
         Ok(outcome)

@@ -214,7 +214,7 @@ fn node_is_full() -> Error {
 fn encode(key: &str, value: impl Serialize) -> Result<Bytes> {
     // Each node that knows rooms reads the names of fields.
     let value = codec::try_pack_in(Encoding::Named, &value, VALUE_LEN_MAX);
-    pack(key, value.map_err(|why| why.to_string()))
+    pack(key, value.map_err(|err| err.to_string()))
 }
 
 fn pack(key: &str, value: Result<Bytes, String>) -> Result<Bytes> {
@@ -224,9 +224,9 @@ fn pack(key: &str, value: Result<Bytes, String>) -> Result<Bytes> {
             "the entry's key has {len} bytes; nothing changed; use at most 255"
         )));
     };
-    let value = value.map_err(|why| {
+    let value = value.map_err(|err| {
         Error::invalid(format!(
-            "the entry's value cannot be encoded: {why}; nothing changed; use a value of at most {VALUE_LEN_MAX} bytes"
+            "the entry's value cannot be encoded: {err}; nothing changed; use a value of at most {VALUE_LEN_MAX} bytes"
         ))
     })?;
     Ok([&[key_len], key.as_bytes(), &value].concat().into())

@@ -95,14 +95,14 @@ pub trait Backup: Replicated {
 
 #[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
 pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
-    let refused = |why: String| CallError::Rejected(format!("{} cannot be backed up: {why}", W::KIND).into());
+    let refused = |err: String| CallError::Rejected(format!("{} cannot be backed up: {err}", W::KIND).into());
     let ReadParts { after, len_max, accepts_gaps } =
-        decode_backup(&body).map_err(|why| refused(why.to_string()))?;
+        decode_backup(&body).map_err(|err| refused(err.to_string()))?;
     if let Some(table) = worker.values_table() {
         let page = read_values(table, &after, len_max as usize)?;
         return match page.missing.first() {
             Some(rows) if !accepts_gaps => Err(refused(format!("no replica can read {rows}"))),
-            _ => encode_backup(&page).map_err(|why| refused(why.to_string())),
+            _ => encode_backup(&page).map_err(|err| refused(err.to_string())),
         };
     }
 
@@ -123,14 +123,14 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
                 "Backup::parts returns the key \"{key}\" after a greater or equal one"
             )));
         }
-        check_key(&key).map_err(|why| refused(format!("Backup::parts returns an invalid key: {why}")))?;
+        check_key(&key).map_err(|err| refused(format!("Backup::parts returns an invalid key: {err}")))?;
         before = Some(key.clone());
         if *key <= *after {
             continue;
         }
 
         let change = encode_backup(&change)
-            .map_err(|why| refused(format!("the change for the key \"{}\" {why}", key.escape_ascii())))?;
+            .map_err(|err| refused(format!("the change for the key \"{}\" {err}", key.escape_ascii())))?;
         let len = key.len() + change.len();
         if len > room && !page.parts.is_empty() {
             page.more = true;
@@ -141,7 +141,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     }
 
     worker.check_parts().map_err(Error::into_call_error)?;
-    encode_backup(&page).map_err(|why| refused(format!("a part {why}")))
+    encode_backup(&page).map_err(|err| refused(format!("a part {err}")))
 }
 
 /// Reads about `room` bytes of the key-value store.
@@ -156,7 +156,7 @@ fn read_values(table: &Table, after: &[u8], mut room: usize) -> Result<Parts, Ca
             }
             Scanned::Row(row) => {
                 room = room.saturating_sub(row.as_bytes().len());
-                page.parts.push(value_part(&row).map_err(|why| CallError::Rejected(why.to_string().into()))?);
+                page.parts.push(value_part(&row).map_err(|err| CallError::Rejected(err.to_string().into()))?);
             }
         }
     }
@@ -205,17 +205,17 @@ pub(super) fn write_parts<'a, W: Backup>(
 ) -> BoxFuture<'a, Reply> {
     let body = input.into_bytes();
     Box::pin(async move {
-        let refused = |why: encoding::Error| {
-            CallError::Rejected(format!("this program cannot read the backup of {}: {why}", W::KIND).into())
+        let refused = |err: encoding::Error| {
+            CallError::Rejected(format!("this program cannot read the backup of {}: {err}", W::KIND).into())
         };
         let WriteParts { changes } = decode_backup(&body).map_err(refused)?;
         // All changes are decoded before the first one is committed.
         let changes: Vec<W::Change> =
             changes.iter().map(|change| decode_backup(change)).collect::<Result<_, _>>().map_err(refused)?;
         for (done, change) in changes.into_iter().enumerate() {
-            worker.commit_part(change, cx).map_err(|why| match done {
-                0 => why.into_call_error(),
-                _ => Error::failed(format!("{done} changes were committed before this error: {why}"))
+            worker.commit_part(change, cx).map_err(|err| match done {
+                0 => err.into_call_error(),
+                _ => Error::failed(format!("{done} changes were committed before this error: {err}"))
                     .into_call_error(),
             })?;
         }
@@ -289,17 +289,17 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_orders_keys_and_changes_are_refused() {
-        for (keys, why) in [(["b", "a"], "\"a\" after"), (["a", "a"], "\"a\" after"), (["", "a"], "key")] {
+        for (keys, reason) in [(["b", "a"], "\"a\" after"), (["a", "a"], "\"a\" after"), (["", "a"], "key")] {
             let page = page(&mut ranks(&keys).await, "", 1 << 20).await;
             assert!(
-                page.as_ref().is_err_and(|failure| failure.to_string().contains(why)),
+                page.as_ref().is_err_and(|failure| failure.to_string().contains(reason)),
                 "{keys:?}: {page:?}"
             );
         }
         let changes = vec![encode_backup(&(7_u32, "g")).unwrap(), encode_backup(&"no change").unwrap()];
         let mut ranks = ranks(&[]).await;
         let reply = ranks.send(write_id("ranks"), encode_backup(&WriteParts { changes }).unwrap()).await;
-        assert!(matches!(reply, Err(CallError::Rejected(why)) if why.text.contains("ranks")));
+        assert!(matches!(reply, Err(CallError::Rejected(reason)) if reason.text.contains("ranks")));
         assert_eq!(page(&mut ranks, "", 0).await, Ok((vec![], false)), "the first one was not made either");
     }
 }

@@ -225,13 +225,13 @@ impl<W> Context<W> {
 
     /// Keeps what a handler has set up, or undoes it if the handler has failed without a change.
     fn end_handler(&mut self, timers: Checkpoint, failure: Option<&Error>) {
-        if let Some(why) = failure
+        if let Some(reason) = failure
             && !self.has_committed
         {
             self.timers.roll_back(timers);
             self.spawner.roll_back();
             // An idempotency key stays unused, so that the caller can retry with it.
-            self.has_handler_begun &= !why.is_runtime_rejection();
+            self.has_handler_begun &= !reason.is_runtime_rejection();
         }
         self.spawner.commit();
     }

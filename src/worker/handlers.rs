@@ -218,7 +218,7 @@ impl PreparedKind {
         table: MessageTable,
         routes: Vec<JsonRoute>,
     ) -> Result<Self, WorkerError> {
-        let kind = Kind::new(name).map_err(|why| WorkerError::Kind { worker, why })?;
+        let kind = Kind::new(name).map_err(|err| WorkerError::Kind { worker, why: err })?;
         if name == RUNTIME_KIND {
             application.problems.push(format!("the KIND {kind} is reserved: give {worker} another one"));
         }
@@ -409,7 +409,7 @@ fn answer_query<W: Query<M>, M: Message>(
 
 /// Converts the error of a worker's start.
 #[expect(clippy::needless_pass_by_value, reason = "it is made for `map_err`")]
-pub(super) fn failure_of_start(why: Error) -> Failure {
-    sources::log(&why, "start of a worker");
-    Failure::of(&why)
+pub(super) fn failure_of_start(err: Error) -> Failure {
+    sources::log(&err, "start of a worker");
+    Failure::of(&err)
 }

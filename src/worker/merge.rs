@@ -123,12 +123,12 @@ pub trait Merge: Replicated {
 pub(super) type MergeFunction<W> = fn(&W, &[u8]) -> Result<Vec<Bytes>, MergeError>;
 
 pub(super) fn merge_changes<W: Merge>(worker: &W, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
-    let other = W::restore(state).map_err(|why| MergeError::UnreadableState(why.to_string()))?;
+    let other = W::restore(state).map_err(|err| MergeError::UnreadableState(err.to_string()))?;
     let changes = worker.merge(other);
     changes
         .iter()
         .map(|change| {
-            encode(change, Encoding::Named).map_err(|why| MergeError::Refused(format!("a change {why}")))
+            encode(change, Encoding::Named).map_err(|err| MergeError::Refused(format!("a change {err}")))
         })
         .collect()
 }

@@ -256,16 +256,16 @@ impl<W: Replicated> Context<W> {
         }
         let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
         let encoding = encoding_of::<W>(changes.encoding());
-        let refused = |why: &dyn std::fmt::Display| Error::refused(format!("a change {why}"));
-        let mut bytes = encode(&change, encoding).map_err(|why| refused(&why))?;
+        let refused = |reason: &dyn std::fmt::Display| Error::refused(format!("a change {reason}"));
+        let mut bytes = encode(&change, encoding).map_err(|reason| refused(&reason))?;
         if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
             decode::<W::Change>(&bytes, encoding)
-                .map_err(|why| refused(&format!("would not read back: {why}")))?;
+                .map_err(|reason| refused(&format!("would not read back: {reason}")))?;
         }
         let mut completed = None;
         if !self.unknown.is_empty() && encoding == Encoding::Named {
             bytes =
-                self.unknown.complete(worker, bytes).map_err(|why| refused(&format!("is refused: {why}")))?;
+                self.unknown.complete(worker, bytes).map_err(|reason| refused(&format!("is refused: {reason}")))?;
             completed = Some(bytes.clone());
         }
         let committed = changes.commit_in(encoding, bytes, || {
@@ -273,7 +273,7 @@ impl<W: Replicated> Context<W> {
             completed.iter().for_each(|change| self.unknown.handle_committed(change));
         });
         self.has_committed |= committed.is_ok();
-        committed.map_err(|why| Error::refused(why.to_string()))
+        committed.map_err(|reason| Error::refused(reason.to_string()))
     }
 
     /// Rejects the current message if a replica of the partition is on a full node.

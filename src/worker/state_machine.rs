@@ -306,7 +306,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn apply_change(&mut self, change: Bytes) -> Result<(), MergeError> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         let decoded = decode(&change, Encoding::Named).map_err(MergeError::UnreadableChange)?;
-        cx.commit(worker, decoded).map_err(|why| MergeError::Refused(why.to_string()))
+        cx.commit(worker, decoded).map_err(|err| MergeError::Refused(err.to_string()))
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {

@@ -109,14 +109,14 @@ async fn bad_bytes_are_refused_with_the_messages_name() {
     let mut counter = counter().await;
     let add = MessageId::of(Add::name());
     for bad in [&b""[..], b"\x01", b"\x01\0\0\0\0"] {
-        let Err(CallError::Rejected(why)) = counter.send(add, Bytes::from_static(bad)).await else {
+        let Err(CallError::Rejected(reason)) = counter.send(add, Bytes::from_static(bad)).await else {
             panic!()
         };
-        assert!(why.text.contains(Add::name()), "{why}");
+        assert!(reason.text.contains(Add::name()), "{reason}");
     }
     let unknown = counter.send(MessageId::of("unknown"), Bytes::new()).await;
     assert!(
-        matches!(unknown, Err(CallError::Rejected(why)) if why.text.starts_with("counter does not handle"))
+        matches!(unknown, Err(CallError::Rejected(reason)) if reason.text.starts_with("counter does not handle"))
     );
     assert_eq!(counter.call(&Add(1)).await, Ok(1));
 }
@@ -152,8 +152,8 @@ async fn a_start_that_fails_says_why() {
         Err::<Counter, _>(Error::rejected(format!("no room for {}", place.partition_name)))
     };
     let hosted = worker_kind(&mut Application::without_node(), start, all).unwrap();
-    let why = start_host(hosted).await.err().unwrap().to_string();
-    assert!(why.contains("no room for partition-3"), "{why}");
+    let reason = start_host(hosted).await.err().unwrap().to_string();
+    assert!(reason.contains("no room for partition-3"), "{reason}");
 }
 
 #[test]

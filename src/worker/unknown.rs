@@ -351,8 +351,8 @@ fn copy_of(worker: &dyn AnyState, stored: &[u8]) -> StoredState {
 
 fn merge(worker: &dyn AnyState, kept: &mut KeptData, state: Vec<u8>) -> Vec<u8> {
     let (state, doubt) = kept.merge(state, worker.rewrites());
-    if let Some(why) = doubt {
-        tracing::warn!(kind = worker.kind(), error = %why, "data of another version has no certain place in the state");
+    if let Some(reason) = doubt {
+        tracing::warn!(kind = worker.kind(), error = %reason, "data of another version has no certain place in the state");
     }
     state
 }

@@ -159,12 +159,12 @@ pub type MissingWrites = BTreeMap<PartitionId, (DiskWrite<Bytes>, Option<StateRe
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// A file or its header is unreadable.
-    #[error("{path}: {why}")]
+    #[error("{path}: {reason}")]
     File {
         /// The file.
         path: String,
         /// Reason for the failure.
-        why: String,
+        reason: String,
     },
     /// The store names no journal.
     #[error("the program that ran last kept none")]
@@ -211,7 +211,7 @@ pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverErr
     for (at, path) in files.iter().enumerate() {
         let mut bytes = Bytes::from(
             dir.read(path)
-                .map_err(|error| RecoverError::File { path: path.clone(), why: error.to_string() })?,
+                .map_err(|error| RecoverError::File { path: path.clone(), reason: error.to_string() })?,
         );
 
         let is_last = at + 1 == files.len();
@@ -222,7 +222,7 @@ pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverErr
             None => return Err(RecoverError::NoHeader(path.clone())),
         };
         let header: FileHeader = codec::decode(&header, FILE_HEADER_LEN_MAX)
-            .map_err(|error| RecoverError::File { path: path.clone(), why: error.to_string() })?;
+            .map_err(|error| RecoverError::File { path: path.clone(), reason: error.to_string() })?;
         if header.format != FORMAT || header.run != followed.boot {
             return Err(RecoverError::Foreign(path.clone()));
         }

@@ -447,7 +447,7 @@ pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<Stor
         }
     };
     let record: ReplicaRecord = codec::decode(&record, REPLICA_RECORD_LEN_MAX)
-        .map_err(|why| ReadError::Foreign(partition, why.to_string()))?;
+        .map_err(|err| ReadError::Foreign(partition, err.to_string()))?;
 
     let (entries, record_starts) = read_log(store, partition, &record)?;
     let state = record.state.map(|state| read_state(store, partition, state)).transpose()?;

@@ -53,7 +53,7 @@ impl StoreCopy {
         let whole = std::panic::catch_unwind(|| read_whole(&file, path));
         match whole.unwrap_or_else(|_| Err("the database cannot open it".into())) {
             Ok(records) => Self::of(records, None, Some(file)),
-            Err(why) => Self::of(read_pages(path).unwrap_or_default(), Some(why.to_string()), Some(file)),
+            Err(err) => Self::of(read_pages(path).unwrap_or_default(), Some(err.to_string()), Some(file)),
         }
     }
 

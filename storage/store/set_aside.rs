@@ -38,7 +38,7 @@ pub struct QuarantineEntry {
 pub fn create(
     data_dir: &Path,
     kind: &str,
-    why: &str,
+    reason: &str,
     fill: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<PathBuf> {
     let parent = data_dir.join(DIR_NAME);
@@ -53,7 +53,7 @@ pub fn create(
     };
     let filled = fill(&dir).and_then(|()| {
         let note = dir.join(WHY_FILE);
-        writeln!(private_files::create(&note)?, "{why}")?;
+        writeln!(private_files::create(&note)?, "{reason}")?;
         [&note, &dir, &parent, data_dir].into_iter().try_for_each(sync)
     });
     filled.inspect_err(|_| drop(fs::remove_dir_all(&dir)))?;
@@ -61,9 +61,9 @@ pub fn create(
 }
 
 /// Quarantines the file with a node's votes, and returns its new directory.
-pub fn move_votes(file: &Path, why: &str) -> io::Result<PathBuf> {
+pub fn move_votes(file: &Path, reason: &str) -> io::Result<PathBuf> {
     let data_dir = file.parent().unwrap_or(Path::new("."));
-    let dir = create(data_dir, "votes", why, |dir| link(file, &dir.join(super::FILE_NAME)))?;
+    let dir = create(data_dir, "votes", reason, |dir| link(file, &dir.join(super::FILE_NAME)))?;
     // The old name goes only once the disk has the new one (K1).
     fs::remove_file(file)?;
     sync(data_dir).map(|()| dir)
@@ -103,7 +103,7 @@ pub fn list(data_dir: &Path) -> io::Result<Vec<QuarantineEntry>> {
     let entry = |path: PathBuf| QuarantineEntry {
         name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         len: len_of(&path),
-        why: fs::read_to_string(path.join(WHY_FILE)).ok().map(|why| why.trim().to_owned()),
+        why: fs::read_to_string(path.join(WHY_FILE)).ok().map(|reason| reason.trim().to_owned()),
         path,
     };
     Ok(paths(&std::path::absolute(data_dir)?)?.into_iter().map(entry).collect())

@@ -41,20 +41,20 @@ impl TableError {
     }
 
     pub(super) fn of_read(file: impl std::fmt::Display, error: &io::Error) -> Self {
-        let why = format!("the table file {file} cannot be read: {error}");
+        let reason = format!("the table file {file} cannot be read: {error}");
         match error.kind() {
-            _ if is_shortage(error) => Self::Postponed(why),
-            io::ErrorKind::PermissionDenied => Self::Failed(why),
+            _ if is_shortage(error) => Self::Postponed(reason),
+            io::ErrorKind::PermissionDenied => Self::Failed(reason),
             // A wrong offset in a file makes a seek invalid.
-            io::ErrorKind::NotFound | io::ErrorKind::InvalidInput => Self::Damaged(why),
-            _ if error.raw_os_error().is_some() => Self::Unavailable(why),
-            _ => Self::Damaged(why),
+            io::ErrorKind::NotFound | io::ErrorKind::InvalidInput => Self::Damaged(reason),
+            _ if error.raw_os_error().is_some() => Self::Unavailable(reason),
+            _ => Self::Damaged(reason),
         }
     }
 
     pub(super) fn of_write(file: impl std::fmt::Display, error: &io::Error) -> Self {
-        let why = format!("the table file {file} cannot be written: {error}");
-        if is_shortage(error) { Self::Postponed(why) } else { Self::Failed(why) }
+        let reason = format!("the table file {file} cannot be written: {error}");
+        if is_shortage(error) { Self::Postponed(reason) } else { Self::Failed(reason) }
     }
 
     pub(super) fn closed() -> Self {

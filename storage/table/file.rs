@@ -190,7 +190,7 @@ impl File {
         let outlook = fault.get_or_insert_with(new).outlook;
         self.publish(true);
         match error {
-            TableError::Damaged(why) if outlook == Outlook::Unrepairable => TableError::Lost(why),
+            TableError::Damaged(reason) if outlook == Outlook::Unrepairable => TableError::Lost(reason),
             other => other,
         }
     }

@@ -226,7 +226,7 @@ impl TableFiles {
             let file = self.create_file(id, &mut cells).and_then(|len| {
                 // The table's own files are intact, whatever this one is.
                 let opened = self.engine.open(id, len).map_err(|error| match error {
-                    TableError::Damaged(why) => TableError::Failed(why),
+                    TableError::Damaged(reason) => TableError::Failed(reason),
                     other => other,
                 })?;
                 Ok(self.add(id, len, KeyBounds::of(&*opened), Ok(opened)))

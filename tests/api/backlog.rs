@@ -56,7 +56,7 @@ async fn thousands_of_failing_receivers_do_not_fill_a_node_of_256_mib() {
     let refusal = loop {
         match star.post(sent % FOLLOWERS).await {
             Ok(()) => sent += SENT_AT_ONCE,
-            Err(why) => break why,
+            Err(err) => break err,
         }
     };
     assert_eq!(refusal.code(), "backlog_full", "{refusal}");

@@ -33,7 +33,7 @@ fn named() -> Layer {
 
 #[track_caller]
 fn resolved(layers: impl IntoIterator<Item = Layer>) -> Config {
-    Config::resolve(layers).unwrap_or_else(|why| panic!("{why}"))
+    Config::resolve(layers).unwrap_or_else(|err| panic!("{err}"))
 }
 
 #[track_caller]
@@ -76,7 +76,7 @@ fn every_default_lies_within_its_bounds_and_every_setting_is_documented() {
                 layer.say(file, &["any.pem".to_owned()]);
             }
         }
-        Config::resolve([layer]).unwrap_or_else(|why| panic!("{}: {why}", setting.name));
+        Config::resolve([layer]).unwrap_or_else(|err| panic!("{}: {err}", setting.name));
     }
 }
 
@@ -386,7 +386,7 @@ fn secrets_come_from_files_and_are_never_shown() {
         "{problems:?}"
     );
 
-    for (name, why) in [
+    for (name, reason) in [
         ("empty", "contains a secret that is empty"),
         ("binary", "is not UTF-8 text from line 1 on; save it as UTF-8"),
         ("huge", "contains a secret that has 4099 bytes; the limit is 4096"),
@@ -396,7 +396,7 @@ fn secrets_come_from_files_and_are_never_shown() {
         let problems =
             refused([flags(&format!("--name n --listen 10.0.0.1:1 --cookie-file {}", path(name)))]);
         let [problem] = &problems[..] else { panic!("{problems:?}") };
-        assert!(problem.starts_with(&format!("--cookie-file {} {why}", path(name))), "{problem}");
+        assert!(problem.starts_with(&format!("--cookie-file {} {reason}", path(name))), "{problem}");
     }
 
     let problems = refused([env(&[("NODE_ID", "n"), ("TUMEN_COOKIE", "secret\u{7}")])]);

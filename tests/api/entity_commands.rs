@@ -107,8 +107,8 @@ fn entities_are_called_listed_read_and_deleted() {
         ("list cart", "no kind of entity \"cart\""),
         ("delete counter a/b", "--force"),
     ] {
-        let why = entity(&url, line).unwrap_err();
-        assert!(why.contains(error), "{line}: {why}");
+        let reason = entity(&url, line).unwrap_err();
+        assert!(reason.contains(error), "{line}: {reason}");
     }
     let shown: Value = serde_json::from_str(&entity(&url, "show counter a/b").unwrap()).unwrap();
     assert_eq!((&shown["node"], &shown["state"]["total"]), (&"node-1".into(), &100.into()));

@@ -108,12 +108,12 @@ async fn a_check_that_hangs_fails_while_lookups_and_writes_continue() {
     node.entity::<Note>("bad").write("!".into()).await.unwrap();
 
     let _hanging = Hanging::begin();
-    let why = node.admin().verify_indexes().await.unwrap_err().to_string();
-    assert!(why.contains(r#""bad" cannot be indexed: its function does not return"#), "{why}");
+    let reason = node.admin().verify_indexes().await.unwrap_err().to_string();
+    assert!(reason.contains(r#""bad" cannot be indexed: its function does not return"#), "{reason}");
     wait_for_report(&node).await;
 
-    let why = node.entity::<Note>("other").write("!".into()).await.unwrap_err().to_string();
-    assert!(why.contains("its function does not return"), "{why}");
+    let reason = node.entity::<Note>("other").write("!".into()).await.unwrap_err().to_string();
+    assert!(reason.contains("its function does not return"), "{reason}");
     node.entity::<Note>("other").write("fine".into()).await.unwrap();
     assert_eq!(TEXT.find(&node, ..).count().await.unwrap(), 2);
     node.stop().await;

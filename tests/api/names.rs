@@ -156,8 +156,8 @@ async fn check_placements(node: &Node) {
         ("a", "", "the child's placement"),
     ] {
         let spec = ChildSpec::new().placed_by(placement);
-        let why = node.start_child_with::<Billing>(name, "EUR".into(), spec).await.unwrap_err();
-        assert!(why.to_string().contains(says) && why.changed() == Some(false), "{why}");
+        let reason = node.start_child_with::<Billing>(name, "EUR".into(), spec).await.unwrap_err();
+        assert!(reason.to_string().contains(says) && reason.changed() == Some(false), "{reason}");
         assert!(node.which_children(name, 1).is_empty(), "nothing is tracked");
     }
 }
@@ -256,9 +256,9 @@ async fn children_and_actors_are_found_by_their_names() {
     for (currency, says, code) in
         [("", "should not run", "ignored"), ("XXX", "there is no such currency", "start_failed")]
     {
-        let why = node.start_child::<Billing>("other", currency.into()).await.unwrap_err();
-        assert!(why.to_string().contains(says) && why.changed() == Some(false), "{why}");
-        assert_eq!((why.code(), why.is_safe_to_retry()), (code, false));
+        let cause = node.start_child::<Billing>("other", currency.into()).await.unwrap_err();
+        assert!(cause.to_string().contains(says) && cause.changed() == Some(false), "{cause}");
+        assert_eq!((cause.code(), cause.is_safe_to_retry()), (code, false));
         assert!(node.which_children("other", 1).is_empty(), "nothing is tracked");
         match next_release(&mut events, "other").await {
             (Reason::Ignored, false) if currency.is_empty() => {}
@@ -341,8 +341,8 @@ async fn children_and_actors_are_found_by_their_names() {
         let (listened, goes_on) = next_release(&mut events, "ends").await;
         for reason in [&watched, &after, &listened] {
             match (reason, &expected) {
-                (Reason::Crashed(why), Reason::Crashed(expected)) => {
-                    assert!(why.contains(expected), "{why} {expected}");
+                (Reason::Crashed(cause), Reason::Crashed(expected)) => {
+                    assert!(cause.contains(expected), "{cause} {expected}");
                 }
                 (reason, expected) => assert_eq!(reason, expected),
             }
@@ -350,7 +350,7 @@ async fn children_and_actors_are_found_by_their_names() {
         assert!(!goes_on);
         // No other actor has taken its name, and an actor that has exited has no names left to lose.
         assert_eq!(lost.try_recv(), Err(tokio::sync::broadcast::error::TryRecvError::Closed));
-        assert!(matches!(hosted.lost_names(), Err(why) if why.code() == "no_such_actor"));
+        assert!(matches!(hosted.lost_names(), Err(cause) if cause.code() == "no_such_actor"));
     }
 
     check_metadata(&node).await;
@@ -372,7 +372,7 @@ async fn children_and_actors_are_found_by_their_names() {
     // A termination is final: the builder's singleton is not started again.
     node.terminate_child("billing").await.unwrap();
     assert_eq!(next_release(&mut events, "billing").await, (Reason::Normal, false));
-    assert!(matches!(node.terminate_child("billing").await, Err(why) if why.code() == "not_found"));
+    assert!(matches!(node.terminate_child("billing").await, Err(cause) if cause.code() == "not_found"));
     assert_eq!(node.count_children().children, 0);
     node.stop().await;
     assert_eq!(

@@ -136,7 +136,7 @@ fn typed_calls_return_a_reply_or_the_reason_of_the_failure() {
 
         let full = node.call("calls", Add(u32::MAX)).await.unwrap_err();
         assert!(
-            matches!(&full, Error::Call(CallError::Rejected(why)) if why == "the counter is full"),
+            matches!(&full, Error::Call(CallError::Rejected(reason)) if reason == "the counter is full"),
             "{full}"
         );
         assert_eq!(full.changed(), Some(false));
@@ -166,7 +166,7 @@ fn a_worker_that_panics_is_started_anew_and_others_do_not_notice() {
         let before = node.call("bystander", Add(1)).await.unwrap();
         let failed = node.call("panics", Panic).await.unwrap_err();
         assert!(
-            matches!(&failed, Error::Call(CallError::WorkerFailed(why)) if why.contains("as it was told")),
+            matches!(&failed, Error::Call(CallError::WorkerFailed(reason)) if reason.contains("as it was told")),
             "{failed}"
         );
         assert_eq!(node.call("panics", Add(1)).await.unwrap(), 1, "it began anew");

@@ -183,8 +183,8 @@ fn topics_and_groups_reach_other_processes_by_code_http_and_by_hand() {
             let gathered = sensors.ask_within(Load, Duration::from_millis(500)).await.unwrap();
             assert_eq!(gathered.replies.len() + gathered.silent.len(), 3);
             // Actors on a node without a lease do not reply.
-            if let [(member, why)] = &gathered.silent[..] {
-                let failure = (member.node().node.as_str(), why.code(), why.changed());
+            if let [(member, reason)] = &gathered.silent[..] {
+                let failure = (member.node().node.as_str(), reason.code(), reason.changed());
                 assert_eq!(failure, ("node-2", "timeout", None));
                 total = gathered.replies.iter().map(|(_, cents)| cents).sum();
             }

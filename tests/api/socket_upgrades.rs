@@ -99,7 +99,7 @@ fn connect(to: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<Clien
         Err(tungstenite::HandshakeError::Failure(tungstenite::Error::Http(refusal))) => {
             Err(refusal.status().as_u16())
         }
-        Err(why) => panic!("{why}"),
+        Err(err) => panic!("{err}"),
     }
 }
 

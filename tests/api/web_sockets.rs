@@ -47,7 +47,7 @@ fn connect(to: SocketAddr, path: &str, protocols: &[&str]) -> Result<Client, u16
         Err(tungstenite::HandshakeError::Failure(tungstenite::Error::Http(refusal))) => {
             Err(refusal.status().as_u16())
         }
-        Err(why) => panic!("{why}"),
+        Err(err) => panic!("{err}"),
     }
 }
 
@@ -149,7 +149,7 @@ fn own_routes_are_behind_the_tls_of_the_node() {
     runtime.block_on(node.stop());
     let end = client.read().unwrap_err();
     assert!(
-        !matches!(&end, tungstenite::Error::Io(why) if why.kind() == std::io::ErrorKind::WouldBlock),
+        !matches!(&end, tungstenite::Error::Io(reason) if reason.kind() == std::io::ErrorKind::WouldBlock),
         "{end}"
     );
 }

@@ -115,7 +115,7 @@ pub(crate) async fn under_load(cluster: &TestCluster, count: usize, faults: impl
     let client = async |number: usize| {
         while !is_done.get() {
             let begun = Instant::now();
-            let error = request(cluster.node(number)).await.err().map(|why| why.to_string());
+            let error = request(cluster.node(number)).await.err().map(|reason| reason.to_string());
             load.requests.borrow_mut().push((number, begun.elapsed(), error));
             sleep(SECOND / 20).await;
         }

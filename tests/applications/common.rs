@@ -7,8 +7,8 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// Asserts that a call failed with an error that contains this text.
 #[track_caller]
 pub(crate) fn assert_fails<T: std::fmt::Debug>(result: tumen::Result<T>, text: &str) {
-    let why = result.unwrap_err().to_string();
-    assert!(why.contains(text), "{why}");
+    let reason = result.unwrap_err().to_string();
+    assert!(reason.contains(text), "{reason}");
 }
 
 /// Defines messages with the types of their replies.

@@ -67,7 +67,7 @@ async fn offer<'a>(
         match result {
             Ok(()) => answered.push(number),
             Err(Error::Call(CallError::Overloaded)) => refusals.push(took),
-            Err(why) => panic!("call {number}: {why}"),
+            Err(err) => panic!("call {number}: {err}"),
         }
     }
     (answered, refusals)
@@ -134,7 +134,7 @@ async fn the_switch_turns_shedding_off_for_a_kind_or_for_all() {
         let child = node.child::<AChild>("k").within(SECOND);
         let entity = join_all((0..20).map(|number| entity.work(number)));
         let child = join_all((0..20).map(|number| child.work(number)));
-        let is_refused = |result: &Result<()>| result.as_ref().is_err_and(|why| why.code() == "overloaded");
+        let is_refused = |result: &Result<()>| result.as_ref().is_err_and(|err| err.code() == "overloaded");
         <[_; 2]>::from(tokio::join!(entity, child)).map(|results| results.iter().any(is_refused))
     };
     assert_eq!(refusals().await, [true, true]);

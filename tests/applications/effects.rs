@@ -24,7 +24,7 @@ async fn a_slow_service_fills_only_the_places_and_the_backlog_of_its_own_effect(
     sleep(SECOND / 2).await;
     assert_eq!(bank.attempts(), 8);
     let refusal = order.place(vec![Card::Hangs; 24]).await.unwrap_err();
-    assert!(matches!(&refusal, Error::BacklogFull(why) if why.contains("order.charge")), "{refusal}");
+    assert!(matches!(&refusal, Error::BacklogFull(reason) if reason.contains("order.charge")), "{refusal}");
     order.sender().write(0).await.unwrap();
     sleep(SECOND / 10).await;
     assert_eq!(bank.attempts(), 9);

@@ -61,8 +61,8 @@ async fn customers(node: &Node) -> Vec<String> {
 
 #[track_caller]
 fn assert_missing<T: std::fmt::Debug>(result: Result<T>) {
-    let why = result.unwrap_err();
-    assert!(matches!(why, Error::NoSuchEntity), "{why:?}");
+    let reason = result.unwrap_err();
+    assert!(matches!(reason, Error::NoSuchEntity), "{reason:?}");
 }
 
 #[tokio::test]

@@ -393,7 +393,7 @@ async fn a_slow_tenant_spends_no_permits_on_calls_that_time_out() {
     let call = async |tenant: &str, takes: Duration, nth: u32| {
         sleep(nth * SECOND / 5).await;
         let order = node.entity::<Order>(format!("{tenant}-{nth}"));
-        with_identity(tenant, order.scan(takes)).unwrap().await.map_err(|why| why.code().to_owned())
+        with_identity(tenant, order.scan(takes)).unwrap().await.map_err(|err| err.code().to_owned())
     };
     let run = |tenant, takes| join_all((0..150).map(move |nth| call(tenant, takes, nth)));
 

@@ -154,8 +154,8 @@ async fn a_starting_node_is_ready_only_with_all_entries() {
     cluster.restart(2).await;
     let node = cluster.node(2);
     let mut reasons = Vec::new();
-    while let Some(why) = node.not_ready() {
-        reasons.push(why.to_string());
+    while let Some(reason) = node.not_ready() {
+        reasons.push(reason.to_string());
         sleep(SECOND / 100).await;
     }
     assert_eq!(room(&node).count(), 20);
@@ -170,7 +170,7 @@ async fn a_starting_node_is_ready_only_with_all_entries() {
     cluster.set_bandwidth(Some(2 << 20));
     cluster.heal();
     while room(&node).count() < 20 {
-        assert!(node.not_ready().is_none_or(|why| !why.to_string().contains("presence")));
+        assert!(node.not_ready().is_none_or(|reason| !reason.to_string().contains("presence")));
         sleep(SECOND / 100).await;
     }
 }

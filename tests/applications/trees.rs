@@ -130,8 +130,8 @@ async fn a_failure_is_passed_up_once_and_counts_against_each_owner() {
     node.call_name("a/0/0", Crash).await.unwrap();
     expect(&node, ALL).await;
     assert_eq!(started(), ALL);
-    let why = monitor.next().await.unwrap().reason.to_string();
-    assert!(why.contains("its child a/0 failed") && why.contains("it broke"), "{why}");
+    let reason = monitor.next().await.unwrap().reason.to_string();
+    assert!(reason.contains("its child a/0 failed") && reason.contains("it broke"), "{reason}");
     node.terminate_child("a/0/0").await.unwrap();
     expect(&node, "a a/0 a/0/1 a/0/2").await;
     assert!(node.admin().troubled_actors().is_empty(), "{:?}", node.admin().troubled_actors());

@@ -135,8 +135,8 @@ async fn carts_leak_no_stock_when_handlers_run_twice_and_get_no_more_than_there_
     assert!(answers.iter().filter(|(status, _)| *status == 200).count() > 1, "{answers:?}");
     sleep(SECOND).await;
     assert_eq!(count_pieces(&cluster).await, SUPPLIED);
-    let (status, why) = add(0).await;
-    assert!(status == 422 && why.contains("only 0 of tea"), "{why}");
+    let (status, reason) = add(0).await;
+    assert!(status == 422 && reason.contains("only 0 of tea"), "{reason}");
     cluster.advance(901 * SECOND).await;
     assert_eq!(count_pieces(&cluster).await, 0);
 }

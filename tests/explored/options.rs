@@ -233,8 +233,8 @@ async fn outcomes(
     let exploration = explore(application, async move |cluster| {
         let parcels: Vec<_> = (0..30).map(|key| cluster.client().entity::<Parcel>(key.to_string())).collect();
         for parcel in &parcels {
-            if let Err(why) = parcel.post(is_limited).await {
-                own_seen.lock().0.insert(why.code());
+            if let Err(err) = parcel.post(is_limited).await {
+                own_seen.lock().0.insert(err.code());
             }
         }
 

@@ -20,7 +20,7 @@ impl Stream {
         let into = Arc::clone(&events);
         let node = cluster.node(number).http.clone();
         let opened = wait_until("its events can be read", PATIENCE, || {
-            ureq::get(format!("http://{node}/events?from=1")).call().map_err(|why| why.to_string())
+            ureq::get(format!("http://{node}/events?from=1")).call().map_err(|err| err.to_string())
         });
         std::thread::spawn(move || {
             let body = opened.into_body().into_with_config().limit(u64::MAX).reader();

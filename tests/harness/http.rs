@@ -39,7 +39,7 @@ impl Answer {
 
     /// The body as JSON.
     pub fn json(&self) -> Json {
-        serde_json::from_slice(&self.body).unwrap_or_else(|why| panic!("{why}: {}", self.text()))
+        serde_json::from_slice(&self.body).unwrap_or_else(|err| panic!("{err}: {}", self.text()))
     }
 
     /// The error code.
@@ -130,7 +130,7 @@ fn authorize(
 }
 
 fn answer(response: Result<Response<ureq::Body>, ureq::Error>) -> Result<Answer, String> {
-    let mut response = response.map_err(|why| why.to_string())?;
+    let mut response = response.map_err(|err| err.to_string())?;
     let header = |name: &str| response.headers().get(name).and_then(|v| v.to_str().ok()).map(str::to_owned);
     let etag = header("etag");
     let content_type = header("content-type");
@@ -138,6 +138,6 @@ fn answer(response: Result<Response<ureq::Body>, ureq::Error>) -> Result<Answer,
         response.headers().keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-tumen-"));
     let own = names.filter_map(|name| Some((name.to_owned(), header(name)?))).collect();
     let body =
-        response.body_mut().with_config().limit(64 << 20).read_to_vec().map_err(|why| why.to_string())?;
+        response.body_mut().with_config().limit(64 << 20).read_to_vec().map_err(|err| err.to_string())?;
     Ok(Answer { status: response.status().as_u16(), etag, content_type, own, body })
 }

@@ -460,7 +460,7 @@ impl Cluster {
     /// Sends `GET path` to a node once.
     pub fn try_get(&self, number: usize, path: &str) -> Result<Json, String> {
         let node = &self.nodes[number];
-        let answer = self.http.get(&node.http, path).map_err(|why| format!("{}: {why}", node.name))?;
+        let answer = self.http.get(&node.http, path).map_err(|err| format!("{}: {err}", node.name))?;
         check(answer.status == 200, || format!("{} {path}: {} {}", node.name, answer.status, answer.text()))?;
         Ok(answer.json())
     }

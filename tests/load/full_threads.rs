@@ -262,7 +262,7 @@ async fn call(node: &Node, sort: Sort, number: u32) -> std::result::Result<(), S
         Sort::Shard => node.shard::<AChild>("set", key).work().await,
         Sort::Http => return post(node, key).await,
     };
-    result.map_err(|why| why.code().to_owned())
+    result.map_err(|err| err.code().to_owned())
 }
 
 async fn post(node: &Node, key: &str) -> std::result::Result<(), String> {

@@ -138,7 +138,7 @@ fn the_advised_commands_end_the_troubles_of_sets_and_indexes() {
         done.push(command);
         let consent = if command.starts_with("shards remove") { " --yes" } else { "" };
         let line = command.replace("KIND KEY", "note poison").replace("KIND", "job") + consent;
-        host.tumen(&line).unwrap_or_else(|why| panic!("{line}: {why}\n{advice}"));
+        host.tumen(&line).unwrap_or_else(|err| panic!("{line}: {err}\n{advice}"));
     }
     host.wait_for_doctor(&["no problems found"]);
     second.wait().unwrap();

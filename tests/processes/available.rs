@@ -146,7 +146,7 @@ fn each_half_of_four_nodes_resolves_all_names_and_they_are_unique_after_the_merg
 #[test]
 fn settings_that_exclude_availability_are_refused_before_anything_runs() {
     let flags = ["--consistency", "available"];
-    for (more, why) in [
+    for (more, reason) in [
         (&["--mode", "sync"][..], "requires mode async"),
         (&["--data-dir", "somewhere"][..], "conflicts with consistency available"),
         (&["--consistency", "both"][..], "majority|available"),
@@ -158,6 +158,6 @@ fn settings_that_exclude_availability_are_refused_before_anything_runs() {
             .output()
             .unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(!output.status.success() && stderr.contains(why), "{stderr}");
+        assert!(!output.status.success() && stderr.contains(reason), "{stderr}");
     }
 }

@@ -133,7 +133,7 @@ fn the_last_of_three_nodes_continues_with_all_acknowledged_writes() {
     cluster.kill9(0);
     let before = writer.count();
     wait_until("writes go on without the first", PATIENCE, || {
-        cluster.try_get(2, "/ready").map(drop).or_else(|why| check(writer.count() > before + 50, || why))
+        cluster.try_get(2, "/ready").map(drop).or_else(|err| check(writer.count() > before + 50, || err))
     });
     std::thread::sleep(Duration::from_secs(3));
     let refused = cluster.http.get(&cluster.node(2).http, "/cluster/recovery").unwrap();

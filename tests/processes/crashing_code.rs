@@ -87,8 +87,8 @@ fn a_call_that_is_repeated_is_refused_in_the_end() {
     let mut office = Office::start(3, Storage::Disk);
     office.spoil("poison", "overflow");
     office.wait("the call is refused", |office| {
-        let why = office.call("ann", "work", &json!({"job": "poison"})).unwrap_err();
-        check(why.contains("crashed the process"), || why)
+        let reason = office.call("ann", "work", &json!({"job": "poison"})).unwrap_err();
+        check(reason.contains("crashed the process"), || reason)
     });
     office.wait_until_blamed(&["ann", "work"]);
     office.order("/entities/desk/ann/work", &json!({"job": "sound"}));

@@ -228,10 +228,10 @@ fn a_partition_that_one_version_cannot_read_is_served_by_others() {
     for at in [0, 1] {
         shops.stop(at);
         shops.launch(at, "texts");
-        let why = shops.wait_until("it says what it cannot read", at, "ready", |answer| {
+        let reason = shops.wait_until("it says what it cannot read", at, "ready", |answer| {
             answer.contains("cannot be read")
         });
-        assert!(why.contains("shop: ") && why.contains("count") && why.contains("new-versions.md"), "{why}");
+        assert!(reason.contains("shop: ") && reason.contains("count") && reason.contains("new-versions.md"), "{reason}");
         let doctor = Command::new(env!("CARGO_BIN_EXE_tumen"))
             .args(["doctor", "--http", &shops.places[at].http.to_string()])
             .output()

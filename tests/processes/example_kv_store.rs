@@ -42,7 +42,7 @@ impl Terminal {
 
     /// Returns the next output line.
     fn read_line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).unwrap_or_else(|why| panic!("{} says nothing: {why}", self.name))
+        self.lines.recv_timeout(PATIENCE).unwrap_or_else(|err| panic!("{} says nothing: {err}", self.name))
     }
 
     /// Types a line and waits for the reply.

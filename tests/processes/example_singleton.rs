@@ -41,7 +41,7 @@ impl Drawer {
     /// Returns the next ticket that this node drew.
     fn draw(&self) -> Ticket {
         wait_until(&format!("{} draws a ticket", self.name), PATIENCE, || {
-            let line = self.lines.recv_timeout(PATIENCE).map_err(|why| why.to_string())?;
+            let line = self.lines.recv_timeout(PATIENCE).map_err(|err| err.to_string())?;
             ticket(&line).ok_or(line)
         })
     }

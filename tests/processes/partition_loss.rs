@@ -313,7 +313,7 @@ fn a_replica_that_returns_after_an_accepted_loss_is_set_aside() {
             std::fs::read_dir(cluster.node(primary).data_dir().join("set-aside")).into_iter().flatten();
         let mut reasons =
             entries.flatten().flat_map(|entry| std::fs::read_to_string(entry.path().join("why.txt")));
-        check(reasons.any(|why| why.contains("given up")), || "it is not".to_owned())
+        check(reasons.any(|reason| reason.contains("given up")), || "it is not".to_owned())
     });
     let none = tumen(&cluster, asked, &["partition", "acknowledge"]);
     assert!(text(&none.stdout).contains("no power cut is recorded"), "{none:?}");

@@ -236,7 +236,7 @@ impl Kept {
                 let path = format!("/kv/kept-{number}");
                 let read = wire
                     .ask(Duration::from_secs(10), "GET", &path, "", b"")
-                    .map_err(|why| format!("{why:?}"))?;
+                    .map_err(|err| format!("{err:?}"))?;
                 check(matches!(read.status, 200 | 404), || read.status.to_string()).map(|()| read)
             });
             if read.status == 404 {

@@ -26,7 +26,7 @@ fn start(copies: &str) -> Cluster {
 /// The key is reported as missing, or has an unexpected value.
 fn look(cluster: &Cluster, asked: usize, key: &str, values: &[&str]) -> Result<String, String> {
     let mut wire = Wire::new(&cluster.node(asked).http);
-    let answer = wire.ask(WITHIN, "GET", &format!("/kv/{key}"), "", b"").map_err(|why| format!("{why:?}"))?;
+    let answer = wire.ask(WITHIN, "GET", &format!("/kv/{key}"), "", b"").map_err(|err| format!("{err:?}"))?;
     let text = String::from_utf8_lossy(&answer.body).into_owned();
     match answer.status {
         200 => {

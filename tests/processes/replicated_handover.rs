@@ -176,7 +176,7 @@ fn increments_count_once_and_the_request_statistics_balance_during_moves() {
         let acknowledged: u64 = clients.iter().filter_map(|client| client.added.get(&counter)).sum();
         let answer = wait_until("a counter is read", PATIENCE, || {
             let read = reader.ask(Duration::from_secs(7), "GET", &format!("/kv/counter-{counter}"), "", b"");
-            let read = read.map_err(|why| format!("{why:?}"))?;
+            let read = read.map_err(|err| format!("{err:?}"))?;
             check(matches!(read.status, 200 | 404), || read.status.to_string()).map(|()| read)
         });
         let there = String::from_utf8(answer.body).unwrap().parse().unwrap_or(0_u64);

@@ -92,7 +92,7 @@ fn under_load(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> BTreeMa
         }
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(cluster)));
         over.store(true, Ordering::SeqCst);
-        done.unwrap_or_else(|why| std::panic::resume_unwind(why));
+        done.unwrap_or_else(|err| std::panic::resume_unwind(err));
     });
     written.into_inner().unwrap()
 }

@@ -72,10 +72,10 @@ fn passes(address: &str, broken: &str) -> bool {
         if output.status.success() {
             return Ok(true);
         }
-        let why = String::from_utf8(output.stderr).unwrap();
+        let reason = String::from_utf8(output.stderr).unwrap();
         let has_stopped =
-            why.contains(broken) && named_at.get_or_insert_with(Instant::now).elapsed() > STOPPED_AFTER;
-        check(has_stopped, || why).map(|()| false)
+            reason.contains(broken) && named_at.get_or_insert_with(Instant::now).elapsed() > STOPPED_AFTER;
+        check(has_stopped, || reason).map(|()| false)
     })
 }
 

@@ -113,7 +113,7 @@ fn a_node_that_receives_sigterm_while_it_starts_stops_in_order() {
         let mut node = Alone::start(&[], Stdio::null(), Stdio::null());
         let status = format!("/proc/{}/status", node.child.id());
         wait_until("it catches SIGTERM", PATIENCE, || {
-            let status = std::fs::read_to_string(&status).map_err(|why| why.to_string())?;
+            let status = std::fs::read_to_string(&status).map_err(|err| err.to_string())?;
             let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap_or_default();
             let caught = u64::from_str_radix(caught.trim(), 16).unwrap_or(0);
             check(caught & (1 << (Signal::TERM.as_raw() - 1)) != 0, || status.clone())

@@ -172,9 +172,9 @@ fn owned_children_are_refused_beside_an_older_node_and_stored_ones_are_kept() {
     cluster.launch(2);
     cluster.wait_until_balanced();
 
-    let why = hire(&cluster, 20, 21).unwrap_err();
-    assert!(why.contains(&format!("{} run an older version", cluster.node(2).name)), "{why}");
-    eprintln!("{why}");
+    let reason = hire(&cluster, 20, 21).unwrap_err();
+    assert!(reason.contains(&format!("{} run an older version", cluster.node(2).name)), "{reason}");
+    eprintln!("{reason}");
     hire(&cluster, 0, 20).unwrap();
     for name in ["left", "right"] {
         call(&cluster, &format!("/children/player/{name}/crash")).unwrap();

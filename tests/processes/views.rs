@@ -110,10 +110,10 @@ fn compare(truth: &Mutex<Truth>, compared: &AtomicUsize) {
                     compared.fetch_add(1, Ordering::SeqCst);
                     wrong.remove(name);
                 }
-                Err(why) => {
+                Err(err) => {
                     let count = wrong.entry(name.clone()).or_default();
                     *count += 1;
-                    assert!(*count <= WRONG_MAX, "{name} has been wrong for {count} looks: {why}");
+                    assert!(*count <= WRONG_MAX, "{name} has been wrong for {count} looks: {err}");
                 }
             }
         }

@@ -70,7 +70,7 @@ impl<'a> Operator<'a> {
         while failures.len() < 5 {
             match self.try_backup().await {
                 Ok(backup) => return backup,
-                Err(why) => failures.push(why),
+                Err(err) => failures.push(err),
             }
             sleep(2 * SECOND).await;
         }

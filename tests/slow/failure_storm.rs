@@ -212,12 +212,12 @@ impl<const LIMITED: bool> Storm<LIMITED> {
         loop {
             sleep(SECOND).await;
             let number = self.next_number();
-            let Err(why) = self.call(kind, key, number).await else {
+            let Err(reason) = self.call(kind, key, number).await else {
                 self.confirmed.borrow_mut().push(number);
                 explained_at = Instant::now();
                 continue;
             };
-            if matches!(&why, Error::Call(why) if !why.maybe_changed()) {
+            if matches!(&reason, Error::Call(reason) if !reason.maybe_changed()) {
                 self.refused.borrow_mut().push(number);
             }
             let node = self.cluster.any_node();
@@ -225,11 +225,11 @@ impl<const LIMITED: bool> Storm<LIMITED> {
             let health = node.health();
             let is_named = !health.reasons.is_empty() && troubled.iter().any(|actor| actor.kind == kind);
             let is_answer =
-                self.rejecting.borrow().contains(&kind) && why.to_string().contains("injected error");
+                self.rejecting.borrow().contains(&kind) && reason.to_string().contains("injected error");
             if is_named || is_answer {
                 explained_at = Instant::now();
             }
-            let failure = format!("at {:.1?}, {kind} {key}: {why}", self.begun.elapsed());
+            let failure = format!("at {:.1?}, {kind} {key}: {reason}", self.begun.elapsed());
             tracing::info!(failure);
             assert!(
                 explained_at.elapsed() < EXPLAINED_WITHIN,
@@ -262,8 +262,8 @@ impl<const LIMITED: bool> Storm<LIMITED> {
 
     async fn assert_everything_runs_once(&self) {
         let calm_since = Instant::now();
-        while let Err(why) = self.check_five_seconds().await {
-            assert!(calm_since.elapsed() < 120 * SECOND, "the cluster does not recover: {why}");
+        while let Err(err) = self.check_five_seconds().await {
+            assert!(calm_since.elapsed() < 120 * SECOND, "the cluster does not recover: {err}");
         }
 
         let recovered_at = Instant::now();

@@ -48,7 +48,7 @@ async fn instances(node: &Node) -> Vec<u64> {
     let mut fences = Vec::new();
     for nth in 0..CHILDREN {
         let fence = node.child::<Job>(format!("job-{nth}")).instance().await;
-        fences.push(fence.unwrap_or_else(|why| panic!("job-{nth}: {why}; {:?}", node.health().reasons)));
+        fences.push(fence.unwrap_or_else(|err| panic!("job-{nth}: {err}; {:?}", node.health().reasons)));
     }
     fences
 }
@@ -87,8 +87,8 @@ async fn new_pods_that_reach_only_each_other_found_nothing_and_say_so() {
     cluster.split(&new);
     sleep(5 * SECOND).await;
 
-    let why = cluster.node(new[0]).not_ready().unwrap().to_string();
-    assert!(why.contains("a cluster may run at") && why.contains("127.0.0.1:7000"), "{why}");
+    let reason = cluster.node(new[0]).not_ready().unwrap().to_string();
+    assert!(reason.contains("a cluster may run at") && reason.contains("127.0.0.1:7000"), "{reason}");
     assert_eq!(caveat(&cluster, new[0], "GET /children").await, "503 not_joined");
     assert_eq!(caveat(&cluster, new[1], "GET /partitions").await, "200 not_joined");
 

@@ -165,15 +165,15 @@ async fn refuses_and_resumes(cluster: TestCluster, resource: &str, setting: &'st
     shelf.call(Lock(false)).await.unwrap();
     let keyed = [("idempotency-key", "once")];
     assert_eq!(put(&cluster, &key, &keyed).await.0, 507);
-    for why in [
+    for reason in [
         shelf.call(Store(large.clone())).await.unwrap_err(),
         shelf.send(Store(large.clone())).await.unwrap_err(),
         node.call(&key, Note(Some(large.clone()))).await.unwrap_err(),
     ] {
         assert_eq!(
-            (why.code(), why.changed(), why.is_safe_to_retry()),
+            (reason.code(), reason.changed(), reason.is_safe_to_retry()),
             ("node_full", Some(false), true),
-            "{why}"
+            "{reason}"
         );
     }
     assert_eq!(http(&cluster, 2, "GET /kv/0", &[], "").await.1.len(), LEN);

@@ -212,8 +212,8 @@ async fn a_retry_with_maps_and_sets_gets_the_first_reply_and_another_message_is_
     assert_fails(both(&node, "rust", || order(&[2, 1])).await, REUSED);
     assert_fails(both(&node, "rust", || Pay::Cash).await, REUSED);
     let swapped = json.replace("[[5, 6], [7, 8]]", "[[7, 8], [5, 6]]");
-    let (status, why) = post(&cluster, cluster.number_of(node.name()), "order", "http", &swapped).await;
-    assert!(status == 422 && why.contains(REUSED), "{status} {why}");
+    let (status, reason) = post(&cluster, cluster.number_of(node.name()), "order", "http", &swapped).await;
+    assert!(status == 422 && reason.contains(REUSED), "{status} {reason}");
     assert_eq!(both(&node, "last", || Pay::Cash).await.unwrap(), 4, "nothing ran twice");
 }
 
@@ -292,8 +292,8 @@ async fn full_keys_refuse_only_new_keys_and_health_names_the_limit() {
     }
     let refusal = both(&cluster.node(other), "new", || Pay::Cash).await.unwrap_err();
     assert!(refusal.to_string().contains("64 MiB") && refusal.is_safe_to_retry(), "{refusal}");
-    let (status, why) = http(&cluster, other, "PUT /kv/a", &[("idempotency-key", "new")], "1").await;
-    assert!(status == 503 && why.contains("overloaded") && why.contains("64 MiB"), "{status} {why}");
+    let (status, reason) = http(&cluster, other, "PUT /kv/a", &[("idempotency-key", "new")], "1").await;
+    assert!(status == 503 && reason.contains("overloaded") && reason.contains("64 MiB"), "{status} {reason}");
     assert_eq!(till.call_with(Receipt(4 << 20), keyed("0")).await.unwrap().len(), 4 << 20);
     assert_eq!((till.call(Pay::Cash).await.unwrap(), node.call("ann", Pay::Cash).await.unwrap()), (1, 1));
     assert_eq!(http(&cluster, other, "PUT /kv/a", &[], "1").await.0, 201);

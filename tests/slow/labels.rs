@@ -103,7 +103,7 @@ async fn request_json(cluster: &TestCluster, line: &str, body: &str) -> Value {
 async fn a_child_waits_for_its_label_and_follows_it() {
     let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let waits = start(&cluster, "a", gpu()).await.unwrap_err();
-    assert!(matches!(&waits, Error::ChildWaits(why) if why.contains("label gpu")), "{waits}");
+    assert!(matches!(&waits, Error::ChildWaits(reason) if reason.contains("label gpu")), "{waits}");
     assert_eq!((waits.changed(), waits.is_safe_to_retry()), (Some(true), true));
     start(&cluster, "owner", ChildSpec::new()).await.unwrap();
     assert_fails(cluster.node(0).child::<Render>("owner").own("owned".into()).await, "label gpu");
@@ -223,7 +223,7 @@ async fn invalid_labels_are_refused() {
         let mut layer = Layer::new(Source::Flag);
         layer.say("name", &["a".to_owned()]);
         layer.say("labels", &[labels.to_owned()]);
-        Config::resolve([layer]).map_or_else(|why| why.to_string(), |config| config.labels.to_string())
+        Config::resolve([layer]).map_or_else(|reason| reason.to_string(), |config| config.labels.to_string())
     };
     let many: Vec<String> = (0..17).map(|nth| format!("label-{nth}")).collect();
     assert_eq!(resolve("ssd, gpu,ssd"), "gpu,ssd");

@@ -216,7 +216,7 @@ async fn write(
                 let book = node.entity::<Book>(writer.to_string());
                 match book.call_with(Edit(page, value.clone()), options).await {
                     Ok(pages) => break pages,
-                    Err(why) => assert!(begun.elapsed() < 2 * MINUTE, "{why}"),
+                    Err(err) => assert!(begun.elapsed() < 2 * MINUTE, "{err}"),
                 }
                 sleep(SECOND / 5).await;
             };

@@ -160,26 +160,26 @@ impl Life {
 
         let events = model(|model| std::mem::take(&mut model.events));
         let outcome = Outcome { platform: self.platform, terms, events, saved_before, former_loss };
-        if let Err(why) = self.check_promises(&outcome).await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.check_promises(&outcome).await {
+            panic!("after {step:?}: {err}");
         }
-        if let Err(why) = self.check_speaker(speaker, terms).await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.check_speaker(speaker, terms).await {
+            panic!("after {step:?}: {err}");
         }
-        if let Err(why) = self.check_transfers(unchanged).await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.check_transfers(unchanged).await {
+            panic!("after {step:?}: {err}");
         }
-        if let Err(why) = self.check_waits(waits).await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.check_waits(waits).await {
+            panic!("after {step:?}: {err}");
         }
-        if let Err(why) = self.check_meters(terms).await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.check_meters(terms).await {
+            panic!("after {step:?}: {err}");
         }
-        if let Err(why) = self.check_presence().await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.check_presence().await {
+            panic!("after {step:?}: {err}");
         }
-        if let Err(why) = self.health_returns().await {
-            panic!("after {step:?}: {why}");
+        if let Err(err) = self.health_returns().await {
+            panic!("after {step:?}: {err}");
         }
         self.cluster.assert_invariants();
     }

@@ -60,7 +60,7 @@ async fn a_backup_has_each_write_with_those_before_it_in_every_mode() {
         };
         tokio::select! {
             biased;
-            () = chain.run(&original, |why| panic!("a write failed: {why}")) => unreachable!(),
+            () = chain.run(&original, |reason| panic!("a write failed: {reason}")) => unreachable!(),
             () = backing_up => {}
         }
 

@@ -187,8 +187,8 @@ async fn a_restore_that_fails_leaves_state_and_keys() {
     let value = key["value"].as_str().unwrap();
     key["value"] = value[..value.char_indices().nth_back(2).unwrap().0].into();
     backup.keys = key.to_string();
-    let why = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
-    assert!(why.contains("damaged"), "{why}");
+    let reason = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
+    assert!(reason.contains("damaged"), "{reason}");
 
     credit(2).await.unwrap();
     assert_eq!(credits(&cluster, "ann").await, [1, 2]);
@@ -384,6 +384,6 @@ async fn the_restore_is_rejected_alongside_an_older_node() {
     cluster.any_node().entity::<Account>("ann").credit(1).await.unwrap();
     let backup = Operator::of(&cluster).back_up().await;
 
-    let why = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
-    assert!(why.contains("older_nodes"), "{why}");
+    let reason = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
+    assert!(reason.contains("older_nodes"), "{reason}");
 }

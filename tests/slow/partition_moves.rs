@@ -302,9 +302,9 @@ async fn the_check_of_a_release_waits_for_its_first_partition() {
         http(&cluster, added, "GET /ready?actors=tried", &[], "").await
     };
     probe(1).await;
-    let (status, why) = probe(8).await;
+    let (status, reason) = probe(8).await;
     assert_eq!(status, 503);
-    assert!(why.contains("its first partition has not arrived"), "{why}");
+    assert!(reason.contains("its first partition has not arrived"), "{reason}");
     assert_eq!(probe(10).await.0, 200);
 }
 

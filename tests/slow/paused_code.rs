@@ -384,7 +384,7 @@ async fn each_kind_of_code_is_dropped_and_runs_again() {
             async { node.entity::<Order>("handler").work().await },
         );
         // The start continues with the next lease, whether or not its caller has waited for that.
-        assert!(started.as_ref().err().is_none_or(|why| why.changed() != Some(false)), "{started:?}");
+        assert!(started.as_ref().err().is_none_or(|cause| cause.changed() != Some(false)), "{started:?}");
         for result in [child, worker, replicated, entity] {
             assert_eq!(result.unwrap_err().changed(), None, "the call may have been carried out");
         }

@@ -40,7 +40,7 @@ async fn until<T, E: std::fmt::Debug>(what: &str, look: impl AsyncFn() -> std::r
     loop {
         match look().await {
             Ok(found) => return found,
-            Err(why) => assert!(Instant::now() < deadline, "{what}: {why:?}"),
+            Err(err) => assert!(Instant::now() < deadline, "{what}: {err:?}"),
         }
         sleep(SECOND / 4).await;
     }

@@ -218,9 +218,9 @@ impl Model {
             .collect();
         let sent = calls.iter().map(|(account, action, number)| send(node, used, *account, *action, *number));
         for (result, (account, action, number)) in join_all(sent).await.into_iter().zip(calls) {
-            if let Err(why) = result {
+            if let Err(err) = result {
                 let must_work = running.iter().all(|release| release.has(account.0, action));
-                assert!(!must_work && why.changed() == Some(false), "{action:?} of {account:?}: {why}");
+                assert!(!must_work && err.changed() == Some(false), "{action:?} of {account:?}: {err}");
                 continue;
             }
             let expected = self.accounts.entry(account).or_default();

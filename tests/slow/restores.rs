@@ -256,8 +256,8 @@ impl<'a> Restore<'a> {
     }
 
     async fn write(&self, records: &Records, subject: &str, text: &str) {
-        let (status, why) = self.try_write(records, subject, text).await;
-        assert_eq!(status, 200, "{why}");
+        let (status, reason) = self.try_write(records, subject, text).await;
+        assert_eq!(status, 200, "{reason}");
     }
 
     async fn finish(self, records: &Records) {
@@ -343,8 +343,8 @@ async fn nothing_runs_until_a_restore_has_ended_although_nodes_fail_and_it_is_co
         for request in
             ["PUT /kv/a", "GET /kv/a", "GET /entities/account", "GET /backup/kinds/ledger/partition-0"]
         {
-            let (status, why) = http(&cluster, number, request, &[], "").await;
-            assert!(status == 503 && why.contains(r#""restoring""#), "{request}: {status} {why}");
+            let (status, reason) = http(&cluster, number, request, &[], "").await;
+            assert!(status == 503 && reason.contains(r#""restoring""#), "{request}: {status} {reason}");
         }
         assert_eq!(node.health().status, Status::Critical);
         for request in ["GET /health/cluster", "GET /restore"] {

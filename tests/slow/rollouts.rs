@@ -54,7 +54,7 @@ async fn probe(cluster: &TestCluster, number: usize, request: &str, seconds: u32
     loop {
         match http(cluster, number, request, &[], "").await {
             (200, _) => return Ok(()),
-            (_, why) if Instant::now() > deadline => return Err(why),
+            (_, reason) if Instant::now() > deadline => return Err(reason),
             _ => sleep(SECOND / 10).await,
         }
     }
@@ -68,8 +68,8 @@ async fn assert_stops(cluster: &TestCluster, request: &str, fault: fn() -> Injec
         cluster.stop(number).await;
         cluster.inject(fault().node(number).hook(Hook::Start));
         cluster.restart(number).await;
-        if let Err(why) = probe(cluster, number, request, 9).await {
-            assert!(why.contains(culprit), "{why}");
+        if let Err(err) = probe(cluster, number, request, 9).await {
+            assert!(err.contains(culprit), "{err}");
             stop = Some(number);
             break;
         }
@@ -101,8 +101,8 @@ async fn a_script_waits_for_a_rebalance_if_no_new_node_has_started_a_worker() {
     cluster.restart(0).await;
     probe(&cluster, 0, SCRIPT, 9).await.unwrap();
     cluster.restart(1).await;
-    let why = probe(&cluster, 1, SCRIPT, 9).await.unwrap_err();
-    assert!(why.contains("tumen rebalance"), "{why}");
+    let reason = probe(&cluster, 1, SCRIPT, 9).await.unwrap_err();
+    assert!(reason.contains("tumen rebalance"), "{reason}");
 
     cluster.node(2).admin().rebalance_partitions().await.unwrap();
     probe(&cluster, 1, SCRIPT, 30).await.unwrap();
@@ -147,8 +147,8 @@ async fn an_outage_for_everyone_leaves_all_nodes_in_the_load_balancer() {
 async fn assert_canary_is_named(cluster: &TestCluster, children: &[String]) {
     cluster.inject(Injection::error().kind("tenant").node(3).hook(Hook::Start));
     let canary = cluster.add_node().await;
-    let why = probe(cluster, canary, MANIFEST, 9).await.unwrap_err();
-    assert!(why.contains("kind tenant"), "{why}");
+    let reason = probe(cluster, canary, MANIFEST, 9).await.unwrap_err();
+    assert!(reason.contains("kind tenant"), "{reason}");
     let (_, health) = http(cluster, 0, "GET /health/cluster", &[], "").await;
     assert!(health.contains("none like it has started on node-3"), "{health}");
     for name in children {

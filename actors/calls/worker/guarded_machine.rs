@@ -43,7 +43,7 @@ impl GuardedMachine {
         change: impl FnOnce(&mut dyn StateMachine) -> Result<T, MachineError>,
     ) -> Result<T, MachineError> {
         self.broken_by.clone().map_or(Ok(()), Err)?;
-        catch(|| change(&mut *self.machine)).inspect_err(|why| self.broken_by = Some(why.clone()))?
+        catch(|| change(&mut *self.machine)).inspect_err(|err| self.broken_by = Some(err.clone()))?
     }
 }
 
@@ -103,7 +103,7 @@ impl StateMachine for GuardedMachine {
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
         self.read(|machine| Ok(machine.query(message, body)))
-            .map_err(|why| CallError::WorkerFailed(why.to_string().into()))?
+            .map_err(|err| CallError::WorkerFailed(err.to_string().into()))?
     }
 
     fn into_worker(self: Box<Self>, info: WorkerInfo, changes: ChangeBuffer) -> Box<dyn RunningWorker> {

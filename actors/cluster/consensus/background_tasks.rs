@@ -43,7 +43,7 @@ pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>
     let mut have_changed = true;
     loop {
         if let Err(fatal) = &seen.running_state {
-            return shared.cast(ConsensusMsg::Failed { why: fatal.to_string() });
+            return shared.cast(ConsensusMsg::Failed { reason: fatal.to_string() });
         }
         shared.publish(&seen, have_changed);
         let standing =
@@ -59,7 +59,7 @@ pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>
         }
         if metrics.changed().await.is_err() {
             // A graceful stop aborts this task before it stops openraft, so this is a failure.
-            return shared.cast(ConsensusMsg::Failed { why: "openraft stopped unexpectedly".to_owned() });
+            return shared.cast(ConsensusMsg::Failed { reason: "openraft stopped unexpectedly".to_owned() });
         }
 
         // openraft reports after each heartbeat. That changes only `millis_since_quorum_ack`, which nothing here reads,

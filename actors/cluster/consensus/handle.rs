@@ -251,7 +251,7 @@ impl Handle {
         deadline: MonotonicTime,
     ) -> Result<(), CommitError> {
         let raft = self.raft_if_leader()?;
-        let not_ready = |why| CommitError::NotReady { node: successor.clone(), why };
+        let not_ready = |reason| CommitError::NotReady { node: successor.clone(), reason };
         let voters = self.shared.published.metrics.borrow().voters.clone();
         let store_id =
             voters.iter().find(|(store_id, node)| *node == successor && **store_id != self.store_id());
@@ -260,7 +260,7 @@ impl Handle {
         let caught_up = self.caught_up(store_id);
         self.within(deadline, caught_up).await.map_err(|_| not_ready(VoterNotReady::Behind))??;
         let result = self.send_request(successor, Some(store_id), Request::TakeLeadership, deadline).await;
-        result.map_err(|why| not_ready(why.into()))?;
+        result.map_err(|reason| not_ready(reason.into()))?;
         let mut leadership = self.leadership();
         let gone = leadership.wait_for(|leadership| !leadership.is_leader && leadership.leader.is_some());
         self.within(deadline, gone).await?.map_err(|_| CommitError::Stopped { maybe_applied: true })?;
@@ -303,7 +303,7 @@ impl Handle {
     pub(super) async fn prepare(&self, voters: &Voters, deadline: MonotonicTime) -> Result<(), CommitError> {
         for (store_id, node) in voters {
             let ready = self.request_store_id(node, Some(*store_id), true, deadline).await;
-            ready.map_err(|why| CommitError::NotReady { node: node.clone(), why })?;
+            ready.map_err(|reason| CommitError::NotReady { node: node.clone(), reason })?;
         }
         Ok(())
     }
@@ -373,7 +373,7 @@ impl Handle {
 impl From<RequestError> for VoterNotReady {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::Refused(why) => Self::Refused(why),
+            RequestError::Refused(reason) => Self::Refused(reason),
             RequestError::Port(_)
             | RequestError::Timeout
             | RequestError::TooManyRequests

@@ -224,7 +224,7 @@ impl RpcChannel {
 
         self.port.send(node, body)?;
         match tokio::time::timeout(deadline, reply).await {
-            Ok(Ok(Reply::Refused(why))) => Err(RequestError::Refused(why)),
+            Ok(Ok(Reply::Refused(reason))) => Err(RequestError::Refused(reason)),
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) | Err(_) => {
                 self.round_trips().handle_overdue(id, sent_at);

@@ -92,7 +92,7 @@ pub enum ConsensusMsg {
     /// openraft has failed.
     Failed {
         /// The reason.
-        why: String,
+        reason: String,
     },
 }
 

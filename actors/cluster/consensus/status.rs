@@ -112,12 +112,12 @@ pub enum CommitError {
         max: usize,
     },
     /// A future voter cannot vote yet. The voters have not changed.
-    #[error("{node} is not ready to vote: {why}")]
+    #[error("{node} is not ready to vote: {reason}")]
     NotReady {
         /// The node.
         node: NodeName,
         /// The reason.
-        why: VoterNotReady,
+        reason: VoterNotReady,
     },
     /// The number of voters is even. It must be one, three, five and so on. Nothing changed.
     #[error("{0} voters: the number must be odd")]

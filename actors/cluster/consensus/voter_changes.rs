@@ -67,7 +67,7 @@ impl Handle {
         let voting: BTreeSet<u64> = membership(raft).voter_ids().collect();
         for (store_id, node) in next.iter().filter(|(store_id, _)| !voting.contains(&store_id.0)) {
             let behind =
-                |_| CommitError::NotReady { node: NodeName::clone(node), why: VoterNotReady::Behind };
+                |_| CommitError::NotReady { node: NodeName::clone(node), reason: VoterNotReady::Behind };
             self.within(deadline, self.caught_up(*store_id)).await.map_err(behind)??;
         }
         Ok(())

@@ -122,8 +122,8 @@ impl Attempt {
                 // logs this attempt, and the next attempt runs (J9).
                 Ok(batch) if !is_counted && !batch.has_only_events() => End::Dropped,
                 Ok(batch) => self.deliver(supervised, batch, limit).await,
-                Err(why) => End::Returned {
-                    result: Err(EffectError::Failed(why.to_string())),
+                Err(err) => End::Returned {
+                    result: Err(EffectError::Failed(err.to_string())),
                     next_pause: None,
                     details: None,
                 },
@@ -182,8 +182,8 @@ impl Attempt {
         let noting = crashes.is_alert().then_some(Noting::Always);
         let work = work_of(&message);
         match noting.and_then(|_| crashes.check(&work).err()) {
-            Some(why @ Suspension::Culprit(_)) => return Some(Err(EffectError::Fatal(why.to_string()))),
-            Some(why) => return Some(Err(EffectError::Refused(why.to_string()))),
+            Some(reason @ Suspension::Culprit(_)) => return Some(Err(EffectError::Fatal(reason.to_string()))),
+            Some(reason) => return Some(Err(EffectError::Refused(reason.to_string()))),
             None => {}
         }
 
@@ -223,7 +223,7 @@ impl Attempt {
         match ended {
             Ok(result) => Some(result),
             Err(Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost) => None,
-            Err(why) => Some(Err(EffectError::Failed(why.to_string()))),
+            Err(reason) => Some(Err(EffectError::Failed(reason.to_string()))),
         }
     }
 }

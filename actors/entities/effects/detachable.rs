@@ -90,8 +90,8 @@ impl Detachable {
 
         let end = tokio::select! {
             biased;
-            why = primary.follow(&cancelled, since) => {
-                supervised.record_kill(why);
+            reason = primary.follow(&cancelled, since) => {
+                supervised.record_kill(reason);
                 End::Dropped
             }
             ended = future => ended.end,

@@ -175,8 +175,8 @@ pub(super) fn of_attempt(
             let resume_at = Some(UnixMillis(0));
             return Some(Step { number: effect.number, plan: Plan::Advance(delivered), resume_at });
         }
-        End::Returned { result: Err(EffectError::Refused(why)), .. } => {
-            return Some(of_rejection(partition, messages, before, why));
+        End::Returned { result: Err(EffectError::Refused(reason)), .. } => {
+            return Some(of_rejection(partition, messages, before, reason));
         }
         End::Returned { result, next_pause, details } => (result, next_pause, details),
     };
@@ -189,8 +189,8 @@ pub(super) fn of_attempt(
             of_failure(partition, messages, kind, &effect, &error, details.as_deref(), next_pause)
         }
         // A rejection describes only this attempt, and an earlier attempt may have acted (O18).
-        (Err(EffectError::Rejected(why)), Some(kind)) if before.progress.may_have_run() => {
-            giving_up(partition, messages, kind, &effect, &EffectError::RejectedInDoubt(why), None)
+        (Err(EffectError::Rejected(reason)), Some(kind)) if before.progress.may_have_run() => {
+            giving_up(partition, messages, kind, &effect, &EffectError::RejectedInDoubt(reason), None)
         }
         (Err(error), Some(kind)) => giving_up(partition, messages, kind, &effect, &error, None),
     })
@@ -201,7 +201,7 @@ fn record_work(partition: &Partition, effect: &Effect, end: &End) {
         End::Delivered(_) | End::Returned { result: Ok(_), .. } => WorkOutcome::Succeeded,
         End::FalseStart | End::Dropped => return,
         End::Returned { .. } if effect.is_cancelled() => return,
-        End::Returned { result: Err(EffectError::Rejected(why)), .. } => WorkOutcome::Rejected(why.clone()),
+        End::Returned { result: Err(EffectError::Rejected(reason)), .. } => WorkOutcome::Rejected(reason.clone()),
         End::Returned { result: Err(error), details, .. } => {
             WorkOutcome::Failed(with_details(&error.to_string(), details.as_deref()))
         }
@@ -232,8 +232,8 @@ fn of_failure(
     let error = with_details(text, details);
     let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
         tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
-        let why = format!("the effect {name} was given up after attempt {attempts}: {text}");
-        return giving_up(partition, messages, kind, effect, &EffectError::Fatal(why), details);
+        let reason = format!("the effect {name} was given up after attempt {attempts}: {text}");
+        return giving_up(partition, messages, kind, effect, &EffectError::Fatal(reason), details);
     };
 
     tracing::warn!(?entity, effect = name, attempts, error, "effect failed, it runs again later");
@@ -254,8 +254,8 @@ pub(super) fn of_exhaustion(
     effect: &Effect,
 ) -> Step {
     let attempts = effect.progress.attempts;
-    let why = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
-    giving_up(partition, messages, kind, effect, &EffectError::Fatal(why), None)
+    let reason = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
+    giving_up(partition, messages, kind, effect, &EffectError::Fatal(reason), None)
 }
 
 pub(super) fn of_cancellation(
@@ -282,9 +282,9 @@ pub(super) fn of_unknown_kind(partition: &Partition, messages: &MessageStore, ef
     if is_projection(name) {
         return Step { number: effect.number, plan: Plan::Abandon, resume_at: None };
     }
-    let why =
+    let reason =
         format!("this program has no effect {name}; deploy one that has it, with #[was] if it was renamed");
-    of_rejection(partition, messages, effect, why)
+    of_rejection(partition, messages, effect, reason)
 }
 
 /// Returns the step for an effect that this program can't run. Like a message of an unknown type, it waits for a
@@ -313,7 +313,7 @@ fn giving_up(
 ) -> Step {
     let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
         Ok(Ok(answer)) => answer,
-        Ok(Err(why)) => return of_rejection(partition, messages, effect, why.to_string()),
+        Ok(Err(reason)) => return of_rejection(partition, messages, effect, reason.to_string()),
         Err(panic) => return of_rejection(partition, messages, effect, format!("it panicked: {panic}")),
     };
 

@@ -179,14 +179,14 @@ impl HandlerBatch {
 
                     let entry = MessageEntry { answer, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
-                    if let (Err(why), Some(Cause::Letter(message))) = (&logged, running) {
+                    if let (Err(reason), Some(Cause::Letter(message))) = (&logged, running) {
                         // Without this delay, the message would start again immediately, and the log would reject it
                         // again.
                         messages.inboxes.handle_failed(
                             partition.now.messages,
                             id,
                             message.number,
-                            why.to_string(),
+                            reason.to_string(),
                             false,
                             |_| None,
                         );

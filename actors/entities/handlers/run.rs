@@ -189,7 +189,7 @@ async fn activate(
 ) -> Result<Object, CallError> {
     oversight.kind.counters.activations.fetch_add(1, Ordering::Relaxed);
     let mut entity = Object::new(oversight.kind.code.load(scope, stored).await?);
-    entity.handle(Trigger::Activate).await.inspect_err(|why| oversight.record_failed_start(why))?;
+    entity.handle(Trigger::Activate).await.inspect_err(|err| oversight.record_failed_start(err))?;
     Ok(entity)
 }
 
@@ -253,7 +253,7 @@ async fn handle(
                 outside: Outside::Nothing,
             });
         }
-        (Err(why), Ok(_)) => return Err(why),
+        (Err(reason), Ok(_)) => return Err(reason),
     };
 
     if let Some(Update { record, indexes, .. }) = &mut update
@@ -285,7 +285,7 @@ fn next_update(
     stored: Option<&EntityRecord>,
     appended: Option<ItemChanges>,
 ) -> Result<Option<Update>, CallError> {
-    let unchanged = |why: &str| format!("{why}; the entity is unchanged");
+    let unchanged = |reason: &str| format!("{reason}; the entity is unchanged");
     let Produced { letters: mut messages, events, awaits_result, origins, .. } =
         entity.scope().outgoing.produced.take().map(|it| *it).unwrap_or_default();
 
@@ -314,7 +314,7 @@ fn next_update(
 
     let EncodedState { bytes, mut collections, mut items, .. } = entity
         .encode(stored)
-        .map_err(|why| refused(unchanged(&format!("the state cannot be encoded: {why}"))))?;
+        .map_err(|reason| refused(unchanged(&format!("the state cannot be encoded: {reason}"))))?;
     // Every change logs the whole state, but only the changed items of a collection.
     if bytes.len() > STATE_LEN_MAX {
         let len = bytes.len();

@@ -256,13 +256,13 @@ impl EntityHost {
                     }
                 }
             }
-            Some(why) if matches!(cause, Some(Cause::Reminder)) => {
+            Some(reason) if matches!(cause, Some(Cause::Reminder)) => {
                 let stored = activation.stored.clone();
-                stored.iter().for_each(|stored| self.postpone_reminder(stored, &why));
+                stored.iter().for_each(|stored| self.postpone_reminder(stored, &reason));
             }
-            Some(why) => {
+            Some(reason) => {
                 activation.entity = activation.timers.roll_back(None);
-                tracing::debug!(entity = ?activation.id, error = %why, "change of an entity not logged, rolled back");
+                tracing::debug!(entity = ?activation.id, error = %reason, "change of an entity not logged, rolled back");
             }
         }
     }

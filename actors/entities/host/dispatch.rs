@@ -38,7 +38,7 @@ impl EntityHost {
         });
         let (place, method) = match place {
             Ok(found) => found,
-            Err(why) => return self.partition.reject(delivery, why),
+            Err(err) => return self.partition.reject(delivery, err),
         };
 
         let activation = &mut self.active[place];

@@ -66,10 +66,10 @@ impl EntityHost {
         let taken = if ended.has_failed { None } else { message.as_ref() };
 
         if let Some(update) = update {
-            if let Err(why) = self.write_update(&mut ended, update, taken) {
-                reply = Err(why.clone());
+            if let Err(err) = self.write_update(&mut ended, update, taken) {
+                reply = Err(err.clone());
                 outcome = HandlerOutcome::Refused;
-                ended.refusal = Some(why);
+                ended.refusal = Some(err);
             }
         } else {
             ended.moves = plan_moves(taken, Vec::new());
@@ -100,10 +100,10 @@ impl EntityHost {
         let activation = &self.active[place];
         let outcome = match reply {
             Ok(_) => WorkOutcome::Succeeded,
-            Err(why) if ending == HandlerOutcome::Rejected || RejectReason::of(why) == Some(RejectReason::NoSuchEntity) => {
-                WorkOutcome::Rejected(text_of(why))
+            Err(err) if ending == HandlerOutcome::Rejected || RejectReason::of(err) == Some(RejectReason::NoSuchEntity) => {
+                WorkOutcome::Rejected(text_of(err))
             }
-            Err(why) => WorkOutcome::Failed(text_of(why)),
+            Err(err) => WorkOutcome::Failed(text_of(err)),
         };
         let record = |work, name: Option<&str>| {
             let run = WorkRun::of_entity(work, &activation.id, name.unwrap_or_default());
@@ -191,8 +191,8 @@ impl EntityHost {
     /// it was handled or rejected.
     #[inline]
     fn conclude_message(&mut self, ended: &mut Ended, message: &InboxMessage, reply: &Reply, outcome: HandlerOutcome) {
-        if let Err(why) = reply {
-            let verdict = Verdict::of(why, outcome, self.active[ended.place].kind.retry_messages_for);
+        if let Err(err) = reply {
+            let verdict = Verdict::of(err, outcome, self.active[ended.place].kind.retry_messages_for);
             ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
         }
 
@@ -226,12 +226,12 @@ impl EntityHost {
             return;
         }
 
-        let Err(why) = reply else { return };
+        let Err(err) = reply else { return };
         if matches!(activation.running, Some(Cause::Reminder)) {
             // `handle_logged` postpones the reminder.
-            ended.refusal = Some(why);
+            ended.refusal = Some(err);
         } else {
-            tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed");
+            tracing::warn!(entity = ?activation.id, error = %err, "timer or hook of an entity failed");
         }
     }
 

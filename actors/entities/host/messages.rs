@@ -154,8 +154,8 @@ impl EntityHost {
 
             match self.activate(&id, kind) {
                 Ok(place) => self.advance(place, true),
-                Err(why) => {
-                    let verdict = Verdict::of(&why, HandlerOutcome::Refused, Duration::ZERO);
+                Err(err) => {
+                    let verdict = Verdict::of(&err, HandlerOutcome::Refused, Duration::ZERO);
                     let moves = retries::judge(&self.partition, &mut self.messages, &message, verdict);
                     if moves.is_some_and(|moves| self.messages.log_moves(&self.partition, moves, &id).is_ok())
                     {

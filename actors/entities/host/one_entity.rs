@@ -72,7 +72,7 @@ impl EntityHost {
                 self.mailboxes.push_unlimited(&mut self.active[place], delivery);
                 self.advance(place, true);
             }
-            Err(why) => delivery.reply(Err(why)),
+            Err(err) => delivery.reply(Err(err)),
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) fn carry_out(
     let (moves, receiver) = match plan(partition, messages, active, suspects, number, order) {
         Ok(Some(planned)) => planned,
         Ok(None) => return partition.reject(delivery, RejectReason::NoSuchMessage.error(NO_SUCH_MESSAGE)),
-        Err(why) => return partition.reject(delivery, why),
+        Err(err) => return partition.reject(delivery, err),
     };
     if messages.log_request(
         partition,
@@ -105,7 +105,7 @@ fn plan(
     let Some(letter) = letter else { return Ok(None) };
     let is_taken = effect.as_ref().is_some_and(|it| it.is_running() || it.is_claimed());
 
-    let rejected = |why: &str| Err(CallError::Rejected(why.into()));
+    let rejected = |reason: &str| Err(CallError::Rejected(reason.into()));
     let projection = effect.as_ref().filter(|_| is_projection(letter.name));
     let moves = match order {
         MessageCommand::Retry => Moves::default(),

@@ -74,7 +74,7 @@ impl EntityHost {
         }
         let records = match next_to_clear(self.partition.records.table(), &delivery.body) {
             Ok(records) => records,
-            Err(why) => return delivery.reply(Err(why)),
+            Err(err) => return delivery.reply(Err(err)),
         };
         // Delete the entities' idempotency keys too. Otherwise a client that sends the same calls again to recreate the
         // entities would only get the stored replies.
@@ -83,8 +83,8 @@ impl EntityHost {
             .map(EntityRecord::kind_and_key)
             .flat_map(|(kind, key)| owners_of_entity(kind, key));
         let forgotten = self.partition.lock_log().forget_keys(owners.collect());
-        if let Err(why) = forgotten {
-            return delivery.reply(Err(why));
+        if let Err(err) = forgotten {
+            return delivery.reply(Err(err));
         }
 
         let deletion = |record: &EntityRecord| Bytes::from_owner(EntityRecord::deletion(record.id()));
@@ -108,7 +108,7 @@ impl EntityHost {
     fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
         let Restoring { changes, moves, replaced } = match self.plan_parts(parts) {
             Ok(restoring) => restoring,
-            Err(why) => return delivery.reply(Err(why)),
+            Err(err) => return delivery.reply(Err(err)),
         };
 
         let mut log = self.partition.lock_log();
@@ -157,14 +157,14 @@ impl EntityHost {
     pub(super) fn handle_drop_all(&mut self, delivery: Delivery) {
         let changes = match dropping(&self.partition, &self.batch) {
             Ok(changes) => changes,
-            Err(why) => return self.partition.reject(delivery, why),
+            Err(err) => return self.partition.reject(delivery, err),
         };
         if let Err(error) = self.projections.abandon_cursors(&self.partition, &mut self.messages) {
             tracing::debug!(%error, "cursors of projections not dropped, the restore retries");
             return self.partition.reject(delivery, CallError::Overloaded);
         }
-        if let Err(why) = drop_ids(&self.partition) {
-            return self.partition.reject(delivery, why);
+        if let Err(err) = drop_ids(&self.partition) {
+            return self.partition.reject(delivery, err);
         }
         let marks = self.messages.marks().for_restore(restore_stamp(&self.partition).unwrap_or_default());
         let moves = Moves { marks, ..Moves::default() };

@@ -32,10 +32,10 @@ impl EntityHost {
     }
 
     /// Stores a later time for the first reminder of an entity that has no live object.
-    pub(super) fn postpone_reminder(&mut self, stored: &EntityRecord, why: &CallError) {
+    pub(super) fn postpone_reminder(&mut self, stored: &EntityRecord, err: &CallError) {
         let mut reminders = stored.reminders();
         let reminder = reminders.first().map(|first| first.name.as_str());
-        tracing::warn!(entity = ?stored.id(), reminder, error = %why, "reminder failed, it fires again later");
+        tracing::warn!(entity = ?stored.id(), reminder, error = %err, "reminder failed, it fires again later");
         reminders.handle_failed(self.partition.unix());
         self.store_reminders(stored, &reminders);
     }

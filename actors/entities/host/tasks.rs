@@ -90,8 +90,8 @@ impl EntityHost {
                         Count::Restart,
                         u64::from(exit != Err(Interrupted::Restarted)),
                     );
-                    if let Err(Interrupted::Failed(why) | Interrupted::PassedOn(why)) = exit {
-                        actor_tracker.record_failure(&entity, &why);
+                    if let Err(Interrupted::Failed(reason) | Interrupted::PassedOn(reason)) = exit {
+                        actor_tracker.record_failure(&entity, &reason);
                     }
                     self.restart_tasks(place);
                 }

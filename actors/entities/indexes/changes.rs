@@ -50,11 +50,11 @@ impl IndexChanges {
         let next = values_in_write(oversight, Some(record)).await;
         for (index, values) in kind.indexes.iter().zip(&next) {
             let Err(error) = values else { continue };
-            let why =
+            let reason =
                 format!("the index {:?} refuses the new state: {error}; the entity is unchanged", index.name);
             return Err(match error {
-                IndexError::TooLong(_) | IndexError::TooMany(_) => invalid(why),
-                IndexError::Unreadable(_) | IndexError::Panicked(_) | IndexError::Hangs => refused(why),
+                IndexError::TooLong(_) | IndexError::TooMany(_) => invalid(reason),
+                IndexError::Unreadable(_) | IndexError::Panicked(_) | IndexError::Hangs => refused(reason),
             });
         }
 

@@ -221,8 +221,8 @@ impl Indexes {
             self.plan(partition);
         }
         let place = self.place_of(partition, address).ok_or_else(|| Ok(Findings::hindered(OTHER_PROGRAM)))?;
-        if let Some(why) = &self.not_open {
-            return Err(Ok(Findings::hindered(why.to_string())));
+        if let Some(reason) = &self.not_open {
+            return Err(Ok(Findings::hindered(reason.to_string())));
         }
 
         let Maintained { index, sample, failed, error, .. } = &self.all[place];
@@ -284,7 +284,7 @@ impl Indexes {
 
     fn answer_check(&self, partition: &Partition, place: usize, comparison: Comparison) -> Reply {
         let checked = self.all[place].conclude(partition, comparison);
-        encode_reply(&checked.map_err(|why| refused(why.to_string()))?)
+        encode_reply(&checked.map_err(|err| refused(err.to_string()))?)
     }
 
     fn await_difference(&self, mut distrusted: watch::Receiver<Distrusted>) {

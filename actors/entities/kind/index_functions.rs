@@ -141,7 +141,7 @@ pub(crate) fn run(
             let (ended, mut end) = oneshot::channel();
             let thread = match job.start(ended) {
                 Ok(thread) => thread,
-                Err(why) => return drop(reply.send(Err(no_thread(&why)))),
+                Err(err) => return drop(reply.send(Err(no_thread(&err)))),
             };
             let Some(record) = job.watch(&mut end).await else {
                 IDLE.lock().push(thread);
@@ -155,7 +155,7 @@ pub(crate) fn run(
             drop(reply.send(Err(hangs(&record))));
             _ = end.await;
         });
-        outcome.await.unwrap_or_else(|why| Err(no_thread(&why)))
+        outcome.await.unwrap_or_else(|err| Err(no_thread(&err)))
     })
 }
 
@@ -171,9 +171,9 @@ impl Job {
     /// Rejects the job if it would only hang another thread.
     fn check_hanging(&self, lane: Lane) -> Result<(), RoundError> {
         if hanging_in(&self.kind) >= lane.hanging_max() {
-            let why = "an index function hangs in too many threads of a node; `tumen actors` names the entities; \
+            let reason = "an index function hangs in too many threads of a node; `tumen actors` names the entities; \
                 change or delete them and restart that node, or deploy a version whose function returns";
-            return Err(refused(why).into());
+            return Err(refused(reason).into());
         }
         Ok(())
     }
@@ -263,8 +263,8 @@ fn hangs(record: &EntityRecord) -> RoundError {
     RoundError::Hangs { key: record.kind_and_key().1.into() }
 }
 
-fn no_thread(why: &dyn std::fmt::Display) -> RoundError {
-    refused(format!("an index function has no thread: {why}")).into()
+fn no_thread(reason: &dyn std::fmt::Display) -> RoundError {
+    refused(format!("an index function has no thread: {reason}")).into()
 }
 
 /// Reason why a build or a comparison can't continue.
@@ -289,12 +289,12 @@ pub(crate) fn values_of(kind: &EntityKind, record: Option<&EntityRecord>) -> Vec
     if hangs_for(record) {
         return vec![Err(IndexError::Hangs); kind.indexes.len()];
     }
-    let why = match catch_panic(|| kind.code.index_values(record)) {
+    let reason = match catch_panic(|| kind.code.index_values(record)) {
         Ok(Ok(all)) => return all.into_iter().map(|values| within_limits(values?)).collect(),
-        Ok(Err(why)) => why.to_string(),
-        Err(Panic(why)) => why,
+        Ok(Err(reason)) => reason.to_string(),
+        Err(Panic(reason)) => reason,
     };
-    vec![Err(IndexError::Unreadable(why)); kind.indexes.len()]
+    vec![Err(IndexError::Unreadable(reason)); kind.indexes.len()]
 }
 
 fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {

@@ -89,7 +89,7 @@ pub(crate) fn prefetch(table: &Table, body: &[u8]) {
 pub(crate) fn handle_drop(partition: &Partition, messages: &mut MessageStore, mut delivery: Delivery) {
     let (moves, message) = match find(partition.records.table(), &delivery.take_body()) {
         Ok(found) => found,
-        Err(why) => return partition.reject(delivery, why),
+        Err(err) => return partition.reject(delivery, err),
     };
     if messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() }) {
         messages.shared.delayed().remove(&message);

@@ -56,7 +56,7 @@ impl InboxWriter {
                 len += delivery.body.len();
                 match add_batch(partition, messages, &delivery.take_body(), &mut moves) {
                     Ok(()) => senders.push(delivery),
-                    Err(why) => delivery.reply(Err(why)),
+                    Err(err) => delivery.reply(Err(err)),
                 }
             }
 
@@ -68,7 +68,7 @@ impl InboxWriter {
                     // failover must not lose them here (O6).
                     senders.into_iter().for_each(|it| messages.quorum.hold(it, Ok(receipt.clone())));
                 }
-                Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
+                Err(err) => senders.into_iter().for_each(|it| it.reply(Err(err.clone()))),
             }
         }
         accepted
@@ -123,10 +123,10 @@ fn check_room(
     source: u32,
     moves: &Moves,
 ) -> Result<(), CallError> {
-    let Err(why) = partition.log.check_room() else { return Ok(()) };
+    let Err(err) = partition.log.check_room() else { return Ok(()) };
     let (_, waiting) = messages.inboxes.size();
     let is_move = !partition.log.has_room_in(PartitionId::user(source));
-    if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(why) }
+    if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(err) }
 }
 
 /// Logs accepted messages, and returns their receipt.
@@ -160,8 +160,8 @@ pub(crate) fn handle_posted(
             drop(delivery.take_body());
             messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() })
         }
-        Err(why) => {
-            partition.reject(delivery, why);
+        Err(err) => {
+            partition.reject(delivery, err);
             false
         }
     }

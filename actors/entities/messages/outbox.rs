@@ -190,7 +190,7 @@ async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) 
     let body = earlier.map_or_else(|| encode_reply(&batch), |earlier| encode_reply(&(&batch, earlier)));
     let reply = match body {
         Ok(body) => router.call_partition(partition, DELIVER, body, CallOptions::default()).await,
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     };
     match &reply {
         Ok(_) => {}

@@ -32,7 +32,7 @@ pub(crate) enum Verdict {
     /// The message requires an existing entity, and there is none.
     NoReceiver,
     Failed {
-        why: String,
+        reason: String,
         retry_for: Duration,
     },
     /// A node is out of capacity. An operator can free some, so the message never expires.
@@ -42,21 +42,21 @@ pub(crate) enum Verdict {
 impl Verdict {
     pub(crate) fn of(error: &CallError, outcome: HandlerOutcome, retry_for: Duration) -> Self {
         let failure = error.failure();
-        let why =
+        let reason =
             failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
         match outcome {
-            _ if RejectReason::of(error) == Some(RejectReason::NodeFull) => Self::LacksRoom(why),
+            _ if RejectReason::of(error) == Some(RejectReason::NodeFull) => Self::LacksRoom(reason),
             HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::NoSuchEntity) => Self::NoReceiver,
             HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::Invalid) => {
                 let text = failure.map_or("", |failure| &failure.text);
                 Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
             }
             HandlerOutcome::Refused | HandlerOutcome::Abandoned => {
-                Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
+                Self::Failed { reason, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
             }
-            HandlerOutcome::Blocked => Self::Failed { why, retry_for: Duration::ZERO },
-            HandlerOutcome::Rejected => Self::Rejected(why),
-            HandlerOutcome::Handled => Self::Failed { why, retry_for },
+            HandlerOutcome::Blocked => Self::Failed { reason, retry_for: Duration::ZERO },
+            HandlerOutcome::Rejected => Self::Rejected(reason),
+            HandlerOutcome::Handled => Self::Failed { reason, retry_for },
         }
     }
 }
@@ -72,7 +72,7 @@ pub(crate) fn judge(
     let message = DurableMessage::decode(&failed.bytes)?;
     let dropped = || Moves { removed: [(MessageLocation::Inbox, failed.number)].into(), ..Moves::default() };
     let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
-    let (why, retry_for) = match verdict {
+    let (reason, retry_for) = match verdict {
         // Returning the message would create the very entity that it must not create.
         Verdict::NoReceiver if message.from == message.to => return Some(dropped()),
         Verdict::NoReceiver => {
@@ -84,16 +84,16 @@ pub(crate) fn judge(
         Verdict::Rejected(_) if message.read_rejection().refusal() == Some(RejectReason::NoSuchEntity) => {
             return Some(dropped());
         }
-        Verdict::Rejected(why) => {
-            let moves = returning(partition, failed.number, &message, &why)
-                .or_else(|| burying(partition, failed.number, &message, &why));
+        Verdict::Rejected(reason) => {
+            let moves = returning(partition, failed.number, &message, &reason)
+                .or_else(|| burying(partition, failed.number, &message, &reason));
             if moves.is_some() {
                 return moves;
             }
-            (format!("{why}; it would be a dead letter, but this partition has too many"), Duration::MAX)
+            (format!("{reason}; it would be a dead letter, but this partition has too many"), Duration::MAX)
         }
-        Verdict::Failed { why, retry_for } => (why, retry_for),
-        Verdict::LacksRoom(why) => (why, Duration::MAX),
+        Verdict::Failed { reason, retry_for } => (reason, retry_for),
+        Verdict::LacksRoom(reason) => (reason, Duration::MAX),
     };
 
     messages.mark_changed();
@@ -103,18 +103,18 @@ pub(crate) fn judge(
         partition.now.messages,
         message.to,
         failed.number,
-        why.clone(),
+        reason.clone(),
         lacks_room,
         pause,
     )?;
     if partition.now.messages.since(failure.since) >= retry_for {
-        return burying(partition, failed.number, &message, &why);
+        return burying(partition, failed.number, &message, &reason);
     }
 
     let entity = message.to;
     let name = message.name;
     let failures = failure.count;
-    tracing::warn!(?entity, name, failures, error = why, "sent message failed, it is delivered again later");
+    tracing::warn!(?entity, name, failures, error = reason, "sent message failed, it is delivered again later");
     None
 }
 
@@ -127,8 +127,8 @@ fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
         .then_some(policy)
 }
 
-fn returning(partition: &Partition, number: Number, message: &DurableMessage<'_>, why: &str) -> Option<Moves> {
-    let returned = message.returned(partition.unix(), why)?;
+fn returning(partition: &Partition, number: Number, message: &DurableMessage<'_>, reason: &str) -> Option<Moves> {
+    let returned = message.returned(partition.unix(), reason)?;
     let added = vec![(partition.outbox_for(&returned).ok()?, returned.encode())];
     Some(Moves { removed: [(MessageLocation::Inbox, number)].into(), added, ..Moves::default() })
 }

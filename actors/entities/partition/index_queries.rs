@@ -19,7 +19,7 @@ pub(super) fn answer_if_matching(
         return Ok(Withheld::OtherProgram.to_reply());
     };
     let values = values_of(kind, stored).swap_remove(place);
-    let values = values.map_err(|why| refused(format!("the entity cannot be indexed: {why}")))?;
+    let values = values.map_err(|err| refused(format!("the entity cannot be indexed: {err}")))?;
     if values.iter().all(|value| value != found_by.value) {
         return Ok(Withheld::Changed.to_reply());
     }

@@ -69,7 +69,7 @@ impl Oversight {
         let crashes = self.supervised.actor_tracker().crashes();
         let work = || Work::of_entity(&self.id, handler_kind, content);
         if self.noting.is_some() {
-            crashes.check(&work()).map_err(|why| suspended(handler_kind, &why))?;
+            crashes.check(&work()).map_err(|err| suspended(handler_kind, &err))?;
         }
 
         let noted = poll_fn(|cx| match self.noting {
@@ -94,14 +94,14 @@ impl Oversight {
             // Borrowed, because every handler's future would otherwise contain it twice.
             Poll::Pending => (&mut run).await,
         };
-        ended.map_err(|why| self.interrupted(handler_kind, why))
+        ended.map_err(|err| self.interrupted(handler_kind, err))
     }
 
     /// Records a failed activation, so that health can report a kind whose activations keep failing.
-    pub(crate) fn record_failed_start(&self, why: &dyn std::fmt::Display) {
+    pub(crate) fn record_failed_start(&self, reason: &dyn std::fmt::Display) {
         let actor = ActorName::entity(&self.id);
         self.supervised.actor_tracker().count(&actor, Count::FailedStart);
-        self.supervised.actor_tracker().record_failure(&actor, &format!("on_activate failed: {why}"));
+        self.supervised.actor_tracker().record_failure(&actor, &format!("on_activate failed: {reason}"));
     }
 
     fn limit_of(&self, handler_kind: HandlerKind) -> Limit {
@@ -136,34 +136,34 @@ impl Oversight {
     }
 
     #[cold]
-    fn interrupted(&self, handler_kind: HandlerKind, why: Interrupted) -> Failure {
-        let why = match why {
+    fn interrupted(&self, handler_kind: HandlerKind, reason: Interrupted) -> Failure {
+        let reason = match reason {
             Interrupted::Replaced | Interrupted::Killed => {
                 return Failure { error: CallError::Fenced { changed: true }, outcome: HandlerOutcome::Abandoned };
             }
             Interrupted::Refused if self.supervised.stop_signal().is_stopping() => {
                 return Failure { error: CallError::Fenced { changed: false }, outcome: HandlerOutcome::Abandoned };
             }
-            Interrupted::Refused => return why.call_error().into(),
-            Interrupted::LeaseLost => return Failure { error: why.call_error(), outcome: HandlerOutcome::Abandoned },
-            Interrupted::Failed(why) if handler_kind == HandlerKind::Start => {
-                self.record_failed_start(&why);
-                return CallError::Rejected(why.into()).into();
+            Interrupted::Refused => return reason.call_error().into(),
+            Interrupted::LeaseLost => return Failure { error: reason.call_error(), outcome: HandlerOutcome::Abandoned },
+            Interrupted::Failed(reason) if handler_kind == HandlerKind::Start => {
+                self.record_failed_start(&reason);
+                return CallError::Rejected(reason.into()).into();
             }
-            Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
-                return Failure { error: CallError::Rejected(why.into()), outcome: HandlerOutcome::Handled };
+            Interrupted::Failed(reason) | Interrupted::PassedOn(reason) => {
+                return Failure { error: CallError::Rejected(reason.into()), outcome: HandlerOutcome::Handled };
             }
-            Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(handler_kind).name),
-            Interrupted::Panicked(_) | Interrupted::Restarted => why.to_string(),
+            Interrupted::TimedOut(_) => format!("{reason} ({})", self.limit_of(handler_kind).name),
+            Interrupted::Panicked(_) | Interrupted::Restarted => reason.to_string(),
         };
-        Failure::rolled_back(&why)
+        Failure::rolled_back(&reason)
     }
 }
 
 impl Failure {
     /// Creates the failure for a handler that started but did not return.
-    pub(crate) fn rolled_back(why: &str) -> Self {
-        let error = CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged").into());
+    pub(crate) fn rolled_back(reason: &str) -> Self {
+        let error = CallError::WorkerFailed(format!("{reason}; the entity's own state is unchanged").into());
         Self { error, outcome: HandlerOutcome::Handled }
     }
 }
@@ -177,10 +177,10 @@ struct Limit {
 /// Creates the failure for suspended work. A message is blocked only if it is the culprit itself. Other messages wait
 /// for a deploy.
 #[cold]
-fn suspended(handler_kind: HandlerKind, why: &Suspension) -> Failure {
-    match (handler_kind, why) {
-        (HandlerKind::Start, _) => refused(format!("the entity is not activated: {why}")).into(),
-        (_, Suspension::SameCode(_)) => refused(why.to_string()).into(),
-        (_, Suspension::Culprit(_)) => Failure { error: refused(why.to_string()), outcome: HandlerOutcome::Blocked },
+fn suspended(handler_kind: HandlerKind, err: &Suspension) -> Failure {
+    match (handler_kind, err) {
+        (HandlerKind::Start, _) => refused(format!("the entity is not activated: {err}")).into(),
+        (_, Suspension::SameCode(_)) => refused(err.to_string()).into(),
+        (_, Suspension::Culprit(_)) => Failure { error: refused(err.to_string()), outcome: HandlerOutcome::Blocked },
     }
 }

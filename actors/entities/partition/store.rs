@@ -116,15 +116,15 @@ impl EntityStore {
                 return answer();
             };
             let work = Work::of_entity(query.id, handler_kind, fingerprint(query.body));
-            crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
+            crashes.run(&work, answer).map_err(|reason| refused(reason.to_string()))?
         };
 
         let usage = actor_tracker.map(ActorTracker::usage);
         let sample = usage.and_then(|usage| usage.sample(handler_kind));
         let answered =
             match actor_tracker.and_then(ActorTracker::injector).and_then(|inject| inject(&entity(), handler_kind)) {
-                Some(Fault::Panic(why)) => Err(Panic(why)),
-                Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why.into()))),
+                Some(Fault::Panic(reason)) => Err(Panic(reason)),
+                Some(Fault::Fail(reason)) => Ok(Err(CallError::Rejected(reason.into()))),
                 // A synchronous query can't wait.
                 Some(Fault::Wait(_)) | None => catch_panic(|| changes::of_query(noted)),
             };
@@ -135,12 +135,12 @@ impl EntityStore {
         }
 
         answered.unwrap_or_else(|panic| {
-            let why = format!("it panicked: {panic}");
+            let reason = format!("it panicked: {panic}");
             if let Some(actor_tracker) = actor_tracker {
                 actor_tracker.count(&entity(), Count::Panic);
-                actor_tracker.record_failure(&entity(), &format!("in {}, {why}", actor_tracker.describe(handler_kind)));
+                actor_tracker.record_failure(&entity(), &format!("in {}, {reason}", actor_tracker.describe(handler_kind)));
             }
-            Err(CallError::WorkerFailed(why.into()))
+            Err(CallError::WorkerFailed(reason.into()))
         })
     }
 

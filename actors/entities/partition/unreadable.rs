@@ -121,10 +121,10 @@ impl UnreadableEntities {
         if found.contains_key(stored.id()) || found.len() >= FOUND_MAX {
             return;
         }
-        let Some(why) = self.error_of(stored) else { return };
+        let Some(reason) = self.error_of(stored) else { return };
         if found.len() < LOGGED_MAX {
             tracing::error!(
-                entity = ?stored.id(), error = why,
+                entity = ?stored.id(), error = reason,
                 "entity cannot be read, its calls fail: deploy a version that reads it, or use `tumen entity`"
             );
         }
@@ -135,7 +135,7 @@ impl UnreadableEntities {
     fn error_of(&self, stored: &EntityRecord) -> Option<String> {
         let kind = self.kinds.get(stored.kind_and_key().0).ok()?;
         let checked = catch_unwind(AssertUnwindSafe(|| kind.code.check(stored)));
-        checked.unwrap_or(Err(ReadStateError::Panicked)).err().map(|why| why.to_string())
+        checked.unwrap_or(Err(ReadStateError::Panicked)).err().map(|reason| reason.to_string())
     }
 
     /// Called when an entity was changed or deleted. If only its reminders have changed, it stays unreadable.

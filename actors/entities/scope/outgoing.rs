@@ -272,7 +272,7 @@ impl EntityScope {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("emitting an event")));
         }
-        let why = if event.len() > EVENT_LEN_MAX {
+        let reason = if event.len() > EVENT_LEN_MAX {
             format!(
                 "an event has at most {EVENT_LEN_MAX} bytes, this one has {}; nothing changed",
                 event.len()
@@ -289,7 +289,7 @@ impl EntityScope {
             produced.events.push(event);
             return Ok(());
         };
-        Err(invalid(why))
+        Err(invalid(reason))
     }
 }
 

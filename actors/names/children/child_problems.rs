@@ -52,8 +52,8 @@ impl ChildTroubles {
             Change::Unassigned { name, claim_number, reason: Reason::Crashed(_) | Reason::Normal, .. } => {
                 (name, claim_number, Count::Restart)
             }
-            Change::Released { name, claim_number, reason: Reason::GivenUp(why) } => {
-                tracing::error!(%name, error = why, "child permanently failed, it does not run until it is started again");
+            Change::Released { name, claim_number, reason: Reason::GivenUp(reason) } => {
+                tracing::error!(%name, error = reason, "child permanently failed, it does not run until it is started again");
                 (name, claim_number, Count::GiveUp)
             }
             _ => return,

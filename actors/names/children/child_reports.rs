@@ -97,16 +97,16 @@ fn len_of(report: &NodeReport) -> usize {
     let name = |name: &Name| 64 + name.as_bytes().len();
     match report {
         NodeReport::Started { name: of, .. } | NodeReport::HolderGone { name: of, .. } => name(of),
-        NodeReport::NotStarted { name: of, why, .. } => name(of) + why.to_string().len(),
+        NodeReport::NotStarted { name: of, reason, .. } => name(of) + reason.to_string().len(),
         NodeReport::Ended { name: of, exit, handed, .. } => {
-            let why = match exit {
-                Some(Exit::Failed(why)) => why.len(),
+            let reason = match exit {
+                Some(Exit::Failed(reason)) => reason.len(),
                 Some(Exit::Normal) | None => 0,
             };
-            name(of) + why + handed.as_ref().map_or(0, Bytes::len)
+            name(of) + reason + handed.as_ref().map_or(0, Bytes::len)
         }
         NodeReport::Restarted { name: of, handed, .. } => name(of) + handed.len(),
-        NodeReport::Refused { name: of, why, handed, .. } => name(of) + why.len() + handed.len(),
+        NodeReport::Refused { name: of, reason, handed, .. } => name(of) + reason.len() + handed.len(),
         NodeReport::Pauses { kind, .. } => 64 + kind.as_str().len(),
         NodeReport::Audited => 16,
     }

@@ -167,8 +167,8 @@ impl DirectoryAgent {
                 }
                 Action::Send { to, batch } => self.send(to, batch),
                 Action::WakeAt(at) => wake = Some(at),
-                Action::DefaultPlacementUsed { name, why } => {
-                    tracing::warn!(%name, error = %why, "placement failed, child placed by its name instead");
+                Action::DefaultPlacementUsed { name, reason } => {
+                    tracing::warn!(%name, error = %reason, "placement failed, child placed by its name instead");
                 }
             }
         }

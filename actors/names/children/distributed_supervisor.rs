@@ -345,11 +345,11 @@ impl DistributedSupervisor {
         &self,
         state: &mut DistributedSupervisorState,
         instance: InstanceId,
-        why: Reason,
+        reason: Reason,
     ) -> Option<Instance> {
         let running = state.instances.remove(&instance)?;
         state.by_actor.remove(&running.actor);
-        self.shared.actors.remove(running.actor, why);
+        self.shared.actors.remove(running.actor, reason);
         Some(running)
     }
 
@@ -392,20 +392,20 @@ impl DistributedSupervisor {
         myself: &Myself,
         state: &mut DistributedSupervisorState,
         instance: InstanceId,
-        why: ChildStartError,
+        cause: ChildStartError,
     ) {
         let outcome = state.instances.get(&instance).map(Instance::take_outcome).unwrap_or_default();
-        let why = outcome.start_error.unwrap_or(why);
-        let reason = match &why {
+        let cause = outcome.start_error.unwrap_or(cause);
+        let reason = match &cause {
             ChildStartError::Ignored => Reason::Ignored,
-            why => Reason::StartFailed(why.to_string()),
+            cause => Reason::StartFailed(cause.to_string()),
         };
 
         self.remove_instance(state, instance, reason);
 
         let actions = self.with_children(|children| match outcome.is_restarted {
             true => children.handle_restarted(instance, outcome.handed),
-            false => children.handle_not_started(instance, why),
+            false => children.handle_not_started(instance, cause),
         });
         self.perform(myself, state, actions);
     }
@@ -423,7 +423,7 @@ impl DistributedSupervisor {
         let Some(instance) = state.by_actor.get(&actor).copied() else { return };
         let reason = match &exit {
             Exit::Normal => Reason::Normal,
-            Exit::Failed(why) => Reason::Crashed(why.clone()),
+            Exit::Failed(cause) => Reason::Crashed(cause.clone()),
         };
         let running = self.remove_instance(state, instance, reason);
 
@@ -431,7 +431,7 @@ impl DistributedSupervisor {
             running.map(|it| it.take_outcome()).unwrap_or_default();
         let actions = self.with_children(|children| match exit {
             _ if is_restarted => children.handle_restarted(instance, handed),
-            Exit::Failed(why) if is_refused => children.handle_refused(instance, why, handed),
+            Exit::Failed(cause) if is_refused => children.handle_refused(instance, cause, handed),
             // Even empty data is reported. An older primary would otherwise keep the data of an earlier move.
             exit => children.handle_ended(instance, exit, Some(handed)),
         });
@@ -447,9 +447,9 @@ impl DistributedSupervisor {
     ) {
         let agent = state.agents.iter().find(|(_, agent)| agent.actor.get_id() == actor);
         if let Some(directory) = agent.map(|(directory, _)| *directory) {
-            if let Exit::Failed(why) = exit {
+            if let Exit::Failed(reason) = exit {
                 tracing::warn!(
-                    %directory, error = why, retry_in = ?AGENT_RESTART_AFTER,
+                    %directory, error = reason, retry_in = ?AGENT_RESTART_AFTER,
                     "directory agent failed, restarting"
                 );
             }
@@ -539,7 +539,7 @@ impl DistributedSupervisor {
         myself: &Myself,
         state: &mut DistributedSupervisorState,
         actions: Vec<Action>,
-        why: &Reason,
+        reason: &Reason,
     ) {
         for action in &actions {
             if let Action::Stop { instance, actor, .. } = action {
@@ -547,7 +547,7 @@ impl DistributedSupervisor {
                     running.control.supervised.replace();
                 }
                 // Tell the watchers the reason before the child exits.
-                self.shared.actors.remove(*actor, why.clone());
+                self.shared.actors.remove(*actor, reason.clone());
             }
         }
         self.perform(myself, state, actions);
@@ -561,9 +561,9 @@ impl DistributedSupervisor {
         };
         let outdated: Vec<_> =
             self.with_children(|children| children.running_instances().filter_map(outdated).collect());
-        for (id, why) in outdated {
+        for (id, reason) in outdated {
             let actions = self.with_children(|children| children.handle_superseded(id));
-            self.end_lost_children(myself, state, actions, &why);
+            self.end_lost_children(myself, state, actions, &reason);
         }
     }
 
@@ -683,9 +683,9 @@ impl Actor for DistributedSupervisor {
                     .with_children(|children| children.handle_adopted(&name, directory_of(&name), number));
                 self.perform(&myself, state, action.into_iter().collect());
             }
-            DistributedSupervisorMsg::NameLost(name, why) => {
+            DistributedSupervisorMsg::NameLost(name, reason) => {
                 let action = self.with_children(|children| children.handle_orphan_rejected(&name));
-                self.end_lost_children(&myself, state, action.into_iter().collect(), &why);
+                self.end_lost_children(&myself, state, action.into_iter().collect(), &reason);
             }
             DistributedSupervisorMsg::CheckConflicts => self.end_outdated_children(&myself, state),
             DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
@@ -693,8 +693,8 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::ChildExited(actor, exit) => {
                 self.handle_exited(&myself, state, actor, exit)
             }
-            DistributedSupervisorMsg::StartFailed(instance, why) => {
-                self.handle_start_failed(&myself, state, instance, why);
+            DistributedSupervisorMsg::StartFailed(instance, reason) => {
+                self.handle_start_failed(&myself, state, instance, reason);
             }
             DistributedSupervisorMsg::Offers(orders) => self.handle_offers(state, orders),
             DistributedSupervisorMsg::ListBusy(reply) => drop(reply.send(self.busy_children(state))),
@@ -725,12 +725,12 @@ impl Actor for DistributedSupervisor {
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorFailed(actor, why) => {
-                self.handle_agent_exited(&myself, state, actor.get_id(), Exit::Failed(why.to_string()));
+            SupervisionEvent::ActorFailed(actor, cause) => {
+                self.handle_agent_exited(&myself, state, actor.get_id(), Exit::Failed(cause.to_string()));
             }
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
                 let exit = match reason.as_deref() {
-                    Some(why @ ("killed" | "actor_task_cancelled")) => Exit::Failed(format!("it was {why}")),
+                    Some(cause @ ("killed" | "actor_task_cancelled")) => Exit::Failed(format!("it was {cause}")),
                     Some(_) | None => Exit::Normal,
                 };
                 self.handle_agent_exited(&myself, state, actor.get_id(), exit);

@@ -57,9 +57,9 @@ impl Handovers {
         if bytes.len() <= VALUE_LEN_MAX {
             return bytes;
         }
-        if let Err(why) = self.keep(actor, name, bytes, within).await {
-            self.count_loss(actor, &why);
-            self.report_loss(actor, &why);
+        if let Err(err) = self.keep(actor, name, bytes, within).await {
+            self.count_loss(actor, &err);
+            self.report_loss(actor, &err);
         }
         Bytes::new()
     }
@@ -86,10 +86,10 @@ impl Handovers {
             }
         }
 
-        let why =
+        let reason =
             format!("{} no longer had the {len} bytes of `on_handover` when the child started", node.node);
-        self.count_loss(actor, &why);
-        self.report_loss(actor, &why);
+        self.count_loss(actor, &reason);
+        self.report_loss(actor, &reason);
         None
     }
 
@@ -185,18 +185,18 @@ impl Handovers {
         }
     }
 
-    fn count_loss(&self, actor: &ActorName, why: &str) {
+    fn count_loss(&self, actor: &ActorName, reason: &str) {
         self.peers.lost_until.lock().insert(actor.kind.clone(), Instant::now() + LOSS_COUNTS_FOR);
         self.actor_tracker.count(actor, Count::LostHandover);
-        tracing::warn!(%actor, why, "state of a moving child dropped");
+        tracing::warn!(%actor, why = reason, "state of a moving child dropped");
     }
 
-    fn report_loss(&self, actor: &ActorName, why: &str) {
+    fn report_loss(&self, actor: &ActorName, reason: &str) {
         // An older node drops a whole report if it doesn't know one of the problems in it.
         if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::KeptState)) {
             return;
         }
-        let reported = self.actor_tracker.report(actor.clone(), Trouble::StateDropped, why);
+        let reported = self.actor_tracker.report(actor.clone(), Trouble::StateDropped, reason);
         task::spawn(async move {
             sleep(LOSS_COUNTS_FOR).await;
             drop(reported);

@@ -281,11 +281,11 @@ fn check_ended(watch: &NameWatch, since: Option<FencingToken>, restart: Restart)
     match watch.exit_reason(since) {
         Some(Reason::Normal | Reason::Crashed(_)) if restart != Restart::Permanent => Ok(()),
         Some(Reason::Ignored) => Err(NameFailure::Ignored),
-        Some(Reason::StartFailed(why)) => Err(NameFailure::StartFailed(why)),
+        Some(Reason::StartFailed(reason)) => Err(NameFailure::StartFailed(reason)),
         Some(other) => Err(NameFailure::StartFailed(other.to_string())),
         None => {
-            let why = "the child has ended, and this node has missed whether it had started";
-            Err(CallError::WorkerFailed(why.into()).into())
+            let reason = "the child has ended, and this node has missed whether it had started";
+            Err(CallError::WorkerFailed(reason.into()).into())
         }
     }
 }

@@ -451,16 +451,16 @@ impl Messenger {
             CastReceipt::new(self.shared.lease_guard.actor_tracker().clone(), Arc::new(hosted_receiver(holder)));
         let of_result = Arc::clone(&receipt);
         let on_end = move |AttemptResult { reply, cause }| {
-            if let Err(why) = reply {
-                let reason = cause.unwrap_or(DropReason::of(&why));
-                of_result.fail(why.into(), reason);
+            if let Err(err) = reply {
+                let reason = cause.unwrap_or(DropReason::of(&err));
+                of_result.fail(err.into(), reason);
             }
         };
         let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
         self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
         self.send_actor(self.way_to(holder, true), holder, parcel, QueueStep::Send, Box::new(on_end));
         match receipt.accept(message) {
-            Err(NameFailure::Call(why)) => Err(why.into()),
+            Err(NameFailure::Call(err)) => Err(err.into()),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -518,7 +518,7 @@ impl Messenger {
         let reply = self
             .try_call(holder, None, Content { message, body, callers: &CallChain::EMPTY }, deadline, None)
             .await;
-        counted.end(reply.as_ref().is_err_and(|why| is_fault(why) && !self.has_ended(holder, why)));
+        counted.end(reply.as_ref().is_err_and(|err| is_fault(err) && !self.has_ended(holder, err)));
 
         if let Err(error) = &reply {
             if !error.maybe_changed() {
@@ -644,20 +644,20 @@ impl Messenger {
         deadline: Instant,
         may_repeat: impl Fn() -> bool,
     ) -> Result<Retry, Reply> {
-        let retry = |why, maybe_applied| Ok(Retry { why, maybe_applied });
+        let retry = |err, maybe_applied| Ok(Retry { why: err, maybe_applied });
         match reply {
-            Err(why) if why.is_safe_to_retry() => retry(why, false),
-            Err(why @ (CallError::Timeout { maybe_applied: true } | CallError::Fenced { .. }))
+            Err(err) if err.is_safe_to_retry() => retry(err, false),
+            Err(err @ (CallError::Timeout { maybe_applied: true } | CallError::Fenced { .. }))
                 if may_repeat() =>
             {
-                retry(why, true)
+                retry(err, true)
             }
             // A link returns this error before the deadline if the call was travelling behind a cast when the session
             // closed.
-            Err(why @ CallError::Timeout { maybe_applied: false })
+            Err(err @ CallError::Timeout { maybe_applied: false })
                 if may_repeat() && Instant::now() + RETRY_NEEDS < deadline =>
             {
-                retry(why, false)
+                retry(err, false)
             }
             // The other node is partitioned and this node is not, so the child will soon run elsewhere.
             Err(CallError::NoQuorum) if self.shared.lease_guard.is_open() => {
@@ -710,7 +710,7 @@ impl Messenger {
             EnqueueResult::Refused(item, EnqueueError::Closed, close_reason) => {
                 self.end_messages(name, vec![*item], close_reason);
             }
-            EnqueueResult::Refused(item, why, close_reason) => item.refuse(name, why, close_reason),
+            EnqueueResult::Refused(item, reason, close_reason) => item.refuse(name, reason, close_reason),
         }
     }
 
@@ -811,9 +811,9 @@ impl Messenger {
                 in_flight.complete(&reply);
                 match reply {
                     Ok(body) => item.reply(body),
-                    Err(why) => {
-                        let reason = cause.unwrap_or(DropReason::of(&why));
-                        item.reply_error(why, reason);
+                    Err(err) => {
+                        let reason = cause.unwrap_or(DropReason::of(&err));
+                        item.reply_error(err, reason);
                     }
                 }
             }
@@ -853,8 +853,8 @@ impl AttemptResult {
         Self { reply, cause: None }
     }
 
-    const fn lost(why: CallError, cause: DropReason) -> Self {
-        Self { reply: Err(why), cause: Some(cause) }
+    const fn lost(err: CallError, cause: DropReason) -> Self {
+        Self { reply: Err(err), cause: Some(cause) }
     }
 
     fn of_request(answer: Result<Bytes, LaneError>) -> Self {

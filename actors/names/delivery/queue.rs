@@ -141,12 +141,12 @@ impl NameQueue {
     }
 
     /// Closes the queue, because the name will have no further holder here.
-    pub(crate) fn close(&self, why: CloseReason) {
+    pub(crate) fn close(&self, reason: CloseReason) {
         self.is_closed.store(true, Ordering::Relaxed);
         let mut inner = self.inner.lock();
         inner.route = None;
         inner.messages.close();
-        inner.close_reason.get_or_insert(why);
+        inner.close_reason.get_or_insert(reason);
         drop(inner);
         self.wake();
     }
@@ -230,9 +230,9 @@ impl NameQueue {
                 self.wake();
                 EnqueueResult::Waits
             }
-            Err((waiting, why)) => {
+            Err((waiting, reason)) => {
                 self.wake();
-                EnqueueResult::Refused(Box::new(waiting.item), why, close_reason)
+                EnqueueResult::Refused(Box::new(waiting.item), reason, close_reason)
             }
         }
     }
@@ -512,8 +512,8 @@ impl NameMessage {
         self.reply_error(failure, DropReason::Expired);
     }
 
-    pub(crate) fn refuse(self, name: &Name, why: EnqueueError, close_reason: Option<CloseReason>) {
-        let failure = match why {
+    pub(crate) fn refuse(self, name: &Name, err: EnqueueError, close_reason: Option<CloseReason>) {
+        let failure = match err {
             _ if self.maybe_applied => CallError::Timeout { maybe_applied: true }.into(),
             EnqueueError::Full => NameFailure::QueueFull(name.clone()),
             EnqueueError::Overtaken => NameFailure::Overtaken(name.clone()),
@@ -527,7 +527,7 @@ impl NameMessage {
                 }
             },
         };
-        let reason = match why {
+        let reason = match err {
             EnqueueError::Full => DropReason::MailboxFull,
             EnqueueError::Overtaken => DropReason::Overtaken,
             EnqueueError::Closed if close_reason == Some(CloseReason::NodeStops) => DropReason::SenderStopped,

@@ -30,8 +30,8 @@ impl Resolver {
         match decided {
             Ok(winner) => Some(winner),
             Err(panic) => {
-                let why = crate::supervision::panic_text(&*panic);
-                tracing::error!(name = %conflict.name, error = why, "conflict resolver panicked, name released");
+                let reason = crate::supervision::panic_text(&*panic);
+                tracing::error!(name = %conflict.name, error = reason, "conflict resolver panicked, name released");
                 None
             }
         }

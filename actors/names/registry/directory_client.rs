@@ -70,8 +70,8 @@ impl DirectoryClient {
                 reply => reply?,
             };
 
-            let outcome: DirectoryReply = codec::decode_body(&reply).map_err(|why| {
-                CallError::WorkerFailed(format!("the directory sent a malformed answer: {why}").into())
+            let outcome: DirectoryReply = codec::decode_body(&reply).map_err(|err| {
+                CallError::WorkerFailed(format!("the directory sent a malformed answer: {err}").into())
             })?;
             match outcome {
                 Ok(done) => {

@@ -278,8 +278,8 @@ struct NextSpec {
 
 impl Primary {
     fn handle_message(&mut self, message: MessageId, body: &[u8]) -> Reply {
-        let unreadable = |why: codec::DecodeError| {
-            CallError::Rejected(format!("the request to a directory is malformed: {why}").into())
+        let unreadable = |err: codec::DecodeError| {
+            CallError::Rejected(format!("the request to a directory is malformed: {err}").into())
         };
 
         if message == log_message() {
@@ -547,7 +547,7 @@ impl Primary {
         let directory = &mut self.directory;
         self.change_buffer
             .commit(encode_body(change), || drop(directory.apply(change)))
-            .map_err(|why| CallError::Rejected(why.to_string().into()))
+            .map_err(|err| CallError::Rejected(err.to_string().into()))
     }
 
     /// Returns whether a change may be logged now. The note about an owner's termination may not, while it could reach

@@ -205,7 +205,7 @@ impl LocalActors {
     }
 
     /// Removes an actor, which receives no further messages. Returns its names.
-    pub(crate) fn remove(&self, actor: u64, why: Reason) -> Vec<Name> {
+    pub(crate) fn remove(&self, actor: u64, reason: Reason) -> Vec<Name> {
         let Some((_, local)) = self.shared.actors.remove(&actor) else { return Vec::new() };
         local.mailbox.close();
 
@@ -213,10 +213,10 @@ impl LocalActors {
         if exit_reasons.len() >= EXIT_REASONS_MAX {
             exit_reasons.pop_front();
         }
-        exit_reasons.push_back((actor, why.clone()));
+        exit_reasons.push_back((actor, reason.clone()));
         drop(exit_reasons);
         if let Some(ended) = local.ended.get() {
-            ended.send_replace(Some(why));
+            ended.send_replace(Some(reason));
         }
         let names = std::mem::take(&mut *local.names());
         sorted(names.into_keys())

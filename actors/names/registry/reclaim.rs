@@ -359,16 +359,16 @@ impl Reclaimer {
                 }
                 Ok(_) | Err(NameFailure::NotVisible) => return self.release_if_unwanted(one),
                 Err(NameFailure::Refused(Refused::NoMember(_))) => self.reclaims.wait_until_arrived().await,
-                Err(NameFailure::Refused(why)) => return self.handle_lost(one, &why),
-                Err(why) => {
-                    if matches!(why, NameFailure::Call(CallError::NotReady | CallError::NoQuorum)) {
+                Err(NameFailure::Refused(err)) => return self.handle_lost(one, &err),
+                Err(err) => {
+                    if matches!(err, NameFailure::Call(CallError::NotReady | CallError::NoQuorum)) {
                         tracing::debug!(
-                            name = %one.name, error = %why, retry_in = ?RECLAIM_RETRY_AFTER,
+                            name = %one.name, error = %err, retry_in = ?RECLAIM_RETRY_AFTER,
                             "name not claimed yet, retrying"
                         );
                     } else {
                         tracing::warn!(
-                            name = %one.name, error = %why, retry_in = ?RECLAIM_RETRY_AFTER,
+                            name = %one.name, error = %err, retry_in = ?RECLAIM_RETRY_AFTER,
                             "name not claimed in the joined cluster, retrying"
                         );
                     }
@@ -423,15 +423,15 @@ impl Reclaimer {
     }
 
     /// Handles a claim that failed because another actor has the name.
-    fn handle_lost(&self, one: &ReclaimItem, why: &Refused) {
+    fn handle_lost(&self, one: &ReclaimItem, cause: &Refused) {
         if self.each_side_serves {
             // Only `debug`, because there may be many lost names, and each holder is informed by an event.
-            tracing::debug!(name = %one.name, reason = %why, "name lost to the other side of the cluster");
+            tracing::debug!(name = %one.name, reason = %cause, "name lost to the other side of the cluster");
         } else {
-            tracing::warn!(name = %one.name, reason = %why, "name lost to the joined cluster");
+            tracing::warn!(name = %one.name, reason = %cause, "name lost to the joined cluster");
         }
 
-        let to = match why {
+        let to = match cause {
             Refused::AlreadyRegistered { holder, .. } => Some(holder.clone()),
             _ => None,
         };

@@ -122,8 +122,8 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     let failing = Arc::clone(lifecycle);
     let replication = runtime.replication.clone();
     lifecycle.spawn_until_stopping(async move {
-        let why = replication.storage().disk_failed().await;
-        failing.spawn_fail(format!("its replicas cannot be stored: {why}"));
+        let reason = replication.storage().disk_failed().await;
+        failing.spawn_fail(format!("its replicas cannot be stored: {reason}"));
     });
 
     // The subscription is made here, because Raft's tasks may run before this one.

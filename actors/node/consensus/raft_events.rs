@@ -93,8 +93,8 @@ pub(crate) async fn replace_raft_node(
 /// it is reopened. If the node continued, it would remain a voter that never responds, while looking healthy to
 /// observers. So the process exits with the reason, and its next boot reads what is really on disk.
 async fn watch_for_failure(lifecycle: Arc<Lifecycle>, raft_node: Arc<RaftNode>) {
-    if let Some(why) = raft_node.failed().await {
-        lifecycle.spawn_fail(format!("consensus failed: {why}"));
+    if let Some(reason) = raft_node.failed().await {
+        lifecycle.spawn_fail(format!("consensus failed: {reason}"));
     }
 }
 

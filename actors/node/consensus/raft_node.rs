@@ -41,7 +41,7 @@ impl RaftNode {
         clock: Clock,
         identity: &Arc<ClusterIdentity>,
     ) -> Result<Self, StartError> {
-        let failed = |why: String| StartError::Actor { actor: "Consensus", why };
+        let failed = |err: String| StartError::Actor { actor: "Consensus", why: err };
         let port = Arc::new(RaftTransport { transport: transport.clone(), identity: Arc::clone(identity) });
         let handle = consensus::Handle::new(settings.clone(), store.clone(), port, clock)
             .map_err(|error| failed(error.to_string()))?;
@@ -280,8 +280,8 @@ pub(crate) fn open_store(
     let Some(dir) = data_dir else { return Ok(Store::memory(name, clock)) };
     let opened = match open_checked(dir, name, clock) {
         Err(StoreError::Damaged { path, reason }) if if_damaged == DamagedStorePolicy::StartEmpty => {
-            let why = format!("{FILE_NAME} is damaged: {reason}");
-            let aside = store::set_aside::move_votes(&path, &why).map_err(|error| {
+            let cause = format!("{FILE_NAME} is damaged: {reason}");
+            let aside = store::set_aside::move_votes(&path, &cause).map_err(|error| {
                 StartError::Store(format!("{} cannot be moved aside: {error}", path.display()))
             })?;
             tracing::warn!(

@@ -197,8 +197,8 @@ fn details(actor_tracker: &ActorTracker, verdicts: &Verdicts) -> SortedMap<Actor
         let actor = &verdict.work.actor;
         let running = describe(actor_tracker, &verdict.work);
         details.insert(actor.clone(), format!("{running}: {}", Suspension::Culprit(verdict.nodes.clone())));
-        if let Err(why) = verdicts.check_code(&verdict.work.as_work()) {
-            details.insert(ActorName::new(actor.role, actor.kind.as_str(), ""), format!("{running}: {why}"));
+        if let Err(err) = verdicts.check_code(&verdict.work.as_work()) {
+            details.insert(ActorName::new(actor.role, actor.kind.as_str(), ""), format!("{running}: {err}"));
         }
     }
     details

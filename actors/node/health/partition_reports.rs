@@ -319,9 +319,9 @@ impl PartitionReports {
         // Damaged replicas have their own log message.
         let unreadable = self.replication.replicas().unreadable();
         new.retain(|(partition, _)| unreadable.contains_key(partition));
-        if let Some((partition, why)) = new.first() {
+        if let Some((partition, reason)) = new.first() {
             tracing::error!(
-                %partition, error = why, replicas = new.len(),
+                %partition, error = reason, replicas = new.len(),
                 "this program cannot read replicas that another version of the application wrote: their data is \
                  kept, but not served from this node; start a version that reads them, see \
                  docs/guide/new-versions.md"

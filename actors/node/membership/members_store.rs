@@ -134,7 +134,7 @@ pub(crate) async fn follow(
                 let file = file.clone();
                 let members = now.clone();
                 let done =
-                    task::spawn_blocking_io(move || file.write(members).map_err(|why| (why, file.path)))
+                    task::spawn_blocking_io(move || file.write(members).map_err(|err| (err, file.path)))
                         .await;
                 if let Ok(Err((error, path))) = done {
                     tracing::warn!(

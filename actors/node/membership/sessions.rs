@@ -245,11 +245,11 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
 /// it may still find members.
 fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, rejection: &PeerRejection) {
     let hopeless = parts.admission.handle_refused(address, rejection);
-    if let Some(why) = hopeless
+    if let Some(reason) = hopeless
         && !parts.raft.belongs_to_cluster()
         && !parts.lifecycle.is_stopping()
     {
-        parts.lifecycle.spawn_fail(why);
+        parts.lifecycle.spawn_fail(reason);
     }
 }
 

@@ -154,7 +154,7 @@ pub(crate) async fn survey_remains(
     parts: &NodeParts,
     within: Duration,
 ) -> Result<(Survey, Vec<HeldReplica>, StoredRaftState), NotRecovered> {
-    let not_needed = |why: &str| Err(NotRecovered::NotNeeded(why.to_owned()));
+    let not_needed = |reason: &str| Err(NotRecovered::NotNeeded(reason.to_owned()));
     if parts.lifecycle.is_stopping() || parts.runtime.lease_guard.is_leaving() {
         return Err(NotRecovered::Unable("it is stopping, or is joining another cluster".into()));
     }
@@ -174,7 +174,7 @@ pub(crate) async fn survey_remains(
         Some(_) => {}
     }
 
-    let stored = parts.raft.stored_state().map_err(|why| NotRecovered::Unable(why.to_string()))?;
+    let stored = parts.raft.stored_state().map_err(|reason| NotRecovered::Unable(reason.to_string()))?;
     let known = parts.view.snapshots.newest();
     let committed = stored.state.snapshot.clone();
     let newest = [known, committed]
@@ -253,7 +253,7 @@ pub(crate) async fn begin_generation(
 
     let kind_ids = parts.runtime.replication.cluster_kinds().known().kind_ids_of(&survey.plan);
     let mut survivor = parts.identity.info.clone();
-    kind_ids.map_err(|why| NotRecovered::Unable(why.to_string()))?.record_in([&mut survivor]);
+    kind_ids.map_err(|reason| NotRecovered::Unable(reason.to_string()))?.record_in([&mut survivor]);
     let next = state.recovered(&former, &survivor, held, term, random, now);
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));
@@ -262,7 +262,7 @@ pub(crate) async fn begin_generation(
     // Everything that can fail must do so before anything changes.
     let store_id = tumen_core::ids::StoreId(0);
     consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1)
-        .map_err(|why| NotRecovered::Unable(why.to_string()))?;
+        .map_err(|reason| NotRecovered::Unable(reason.to_string()))?;
 
     tracing::warn!(
         node = %parts.id, cluster = %survey.plan.cluster, from = %survey.plan.version, to = %first_snapshot.version,
@@ -281,10 +281,10 @@ pub(crate) async fn begin_generation(
             .map_err(|error| StartError::Store(error.to_string()))
     });
     if let Err(error) = begun.await {
-        let why = error.to_string();
+        let reason = error.to_string();
         // Shut down on a separate task, because the response must be sent first.
-        parts.lifecycle.spawn_fail(format!("the recovery of the cluster failed: {why}"));
-        return Err(NotRecovered::Failed(why));
+        parts.lifecycle.spawn_fail(format!("the recovery of the cluster failed: {reason}"));
+        return Err(NotRecovered::Failed(reason));
     }
 
     Ok(Recovered { lineage: Lineage::from(&*first_snapshot), version: first_snapshot.version })
@@ -319,9 +319,9 @@ pub(crate) fn greet_again(parts: &NodeParts) {
 async fn set_outdated_aside(parts: &NodeParts, survey: &Survey) {
     let is_outdated = |one: &&Remains| one.better.is_some() && one.partition.group == GroupId::Users;
     let outdated = survey.remains.iter().filter(is_outdated).map(|one| one.partition).collect();
-    let why = "the cluster was recovered from these replicas, although other nodes had newer ones";
+    let reason = "the cluster was recovered from these replicas, although other nodes had newer ones";
     // No data depends on the copy, so a full disk must not keep the cluster down.
-    if let Err(error) = parts.runtime.replication.storage().set_partitions_aside(outdated, why).await {
+    if let Err(error) = parts.runtime.replication.storage().set_partitions_aside(outdated, reason).await {
         tracing::warn!(%error, "outdated replicas not quarantined, `tumen set-aside restore` may take their keys for changed");
     }
 }
@@ -390,14 +390,14 @@ fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Versi
     let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
         if let Some(aside) = &aside
-            && let Err(why) = set_aside(&parts, aside).await
+            && let Err(reason) = set_aside(&parts, aside).await
         {
-            let why = format!(
-                "the cluster was recovered without this node, and its data cannot be set aside in {}: {why}. Nothing of it was \
+            let reason = format!(
+                "the cluster was recovered without this node, and its data cannot be set aside in {}: {reason}. Nothing of it was \
                  changed; make room, or move the data directory away, and start the node again",
                 aside.display()
             );
-            return parts.lifecycle.fail(why).await;
+            return parts.lifecycle.fail(reason).await;
         }
 
         bootstrap::leave_cluster(&parts, ours.cluster).await;
@@ -426,14 +426,14 @@ pub(crate) fn join_rival(parts: &Arc<Opaque<NodeParts>>) -> bool {
     let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
         if let Some(aside) = aside
-            && let Err(why) = set_aside(&parts, &aside).await
+            && let Err(reason) = set_aside(&parts, &aside).await
         {
-            let why = format!(
-                "this node's data cannot be set aside in {}: {why}. Nothing of it was changed; make room, start the node again, \
+            let reason = format!(
+                "this node's data cannot be set aside in {}: {reason}. Nothing of it was changed; make room, start the node again, \
                  and repeat the command",
                 aside.display()
             );
-            return parts.lifecycle.fail(why).await;
+            return parts.lifecycle.fail(reason).await;
         }
 
         bootstrap::leave_cluster(&parts, rival.ours).await;

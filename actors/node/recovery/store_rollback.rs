@@ -260,8 +260,8 @@ impl RollbackDetector {
             return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
         }
 
-        let why = "the votes are older than other nodes remember";
-        let aside = match raft_store.path().map(|file| store::set_aside::move_votes(file, why)).transpose() {
+        let reason = "the votes are older than other nodes remember";
+        let aside = match raft_store.path().map(|file| store::set_aside::move_votes(file, reason)).transpose() {
             Ok(aside) => aside,
             Err(error) => {
                 return self.lifecycle.fail(format!("outdated votes cannot be set aside: {error}")).await;

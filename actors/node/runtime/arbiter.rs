@@ -86,14 +86,14 @@ impl Runtime {
     /// Lists the copies of previous clusters in the arbiter. Returns `None` if this node keeps no copy in an arbiter.
     pub fn former_copies(&self) -> BoxFuture<'_, Option<Result<FormerCopies, String>>> {
         Box::pin(async {
-            Some(self.copy_client()?.store.former_copies().await.map_err(|why| why.to_string()))
+            Some(self.copy_client()?.store.former_copies().await.map_err(|err| err.to_string()))
         })
     }
 
     /// Deletes the copy of a previous cluster. Returns false if the place has none.
     pub fn delete_former_copy(&self, place: usize) -> BoxFuture<'_, Option<Result<bool, String>>> {
         Box::pin(async move {
-            Some(self.copy_client()?.store.delete_former(place).await.map_err(|why| why.to_string()))
+            Some(self.copy_client()?.store.delete_former(place).await.map_err(|err| err.to_string()))
         })
     }
 

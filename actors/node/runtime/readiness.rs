@@ -84,8 +84,8 @@ impl Runtime {
         let parts = &self.parts;
         let arbiter_obstacle = || parts.arbitration.as_ref()?.obstacle();
         let rejection = || {
-            if let Some(why) = arbiter_obstacle() {
-                return why;
+            if let Some(reason) = arbiter_obstacle() {
+                return reason;
             }
             if let Some(rival) = parts.admission.rival() {
                 return format!(
@@ -93,12 +93,12 @@ impl Runtime {
                     rival.address
                 );
             }
-            let why = parts
+            let reason = parts
                 .runtime
                 .lease
                 .refusal()
-                .map_or_else(|| "no leader has answered yet".to_owned(), |why| why.to_string());
-            recovering::recovery_hint(parts).map_or_else(|| why.clone(), |hint| format!("{why}; {hint}"))
+                .map_or_else(|| "no leader has answered yet".to_owned(), |reason| reason.to_string());
+            recovering::recovery_hint(parts).map_or_else(|| reason.clone(), |hint| format!("{reason}; {hint}"))
         };
 
         if parts.lifecycle.is_ending_tasks() {
@@ -108,15 +108,15 @@ impl Runtime {
         let Some(snapshot) = parts.view.snapshots.newest() else {
             // A new node first sends its lease request to itself, and that denial explains nothing.
             let is_new = recovering::lineage(parts).is_none() && parts.transport.sessions().is_empty();
-            let why = || if is_new { "this node is not in a cluster yet".to_owned() } else { rejection() };
+            let reason = || if is_new { "this node is not in a cluster yet".to_owned() } else { rejection() };
             // A node finds its cluster through the arbiter, so a failure there explains why it meets nobody.
             let obstacle = parts.arbitration.as_ref().and_then(|it| it.failure());
             let obstacle = obstacle.or_else(|| parts.admission.founding_obstacle()).or_else(arbiter_obstacle);
-            return Err(NotReady::NoPlan(obstacle.unwrap_or_else(why)));
+            return Err(NotReady::NoPlan(obstacle.unwrap_or_else(reason)));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {
             let unknown = parts.runtime.replication.cluster_kinds().known().kind_ids_of(&snapshot).err();
-            return Err(NotReady::NotMember(unknown.map_or_else(rejection, |why| why.to_string())));
+            return Err(NotReady::NotMember(unknown.map_or_else(rejection, |reason| reason.to_string())));
         }
 
         if !parts.runtime.lease_guard.is_open() {
@@ -124,9 +124,9 @@ impl Runtime {
         }
         if !parts.identity.info.is_caller() && parts.arbitration.as_ref().is_some_and(|it| !it.has_written())
         {
-            let why = arbiter_obstacle()
+            let reason = arbiter_obstacle()
                 .unwrap_or_else(|| "it has not written the arbiter's record yet".to_owned());
-            return Err(NotReady::NoLease(why));
+            return Err(NotReady::NoLease(reason));
         }
         if !parts.configuration.is_up_to_date(snapshot.cluster) {
             return Err(NotReady::NoConfiguration);
@@ -147,11 +147,11 @@ impl Runtime {
         }
 
         let unreadable = parts.runtime.replication.replicas().unreadable();
-        if let Some((partition, why)) = unreadable.first_key_value() {
+        if let Some((partition, reason)) = unreadable.first_key_value() {
             let count = unreadable.len();
             let partition = *partition;
-            let why = why.clone();
-            return Err(NotReady::Unreadable { count, partition, why });
+            let reason = reason.clone();
+            return Err(NotReady::Unreadable { count, partition, why: reason });
         }
 
         let progress = parts.runtime.progress.borrow().clone();

@@ -169,7 +169,7 @@ impl PartitionWorker {
                 kept.attach(delivery.detach(), &self.supervised, &self.lease_guard);
                 continue;
             }
-            let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
+            let reply = handled.unwrap_or_else(|err| Err(context.handle_interrupted(err)));
             ready.push(ReadyReply { at, reply });
             if is_measured {
                 self.send_ready_replies(slot, group, ready, context);
@@ -206,7 +206,7 @@ impl PartitionWorker {
             context.counters.record_answered_in_run(count - 1);
 
             context.now = self.lease_guard.now();
-            let failure = handled.unwrap_or_else(|why| Some(Box::new(context.handle_interrupted(why))));
+            let failure = handled.unwrap_or_else(|err| Some(Box::new(context.handle_interrupted(err))));
             let permission = self.permission_to_reply(slot, context.now);
             let has_succeeded = failure.is_none() && permission == Permission::Granted;
 
@@ -479,22 +479,22 @@ fn finish_replicated(
     let reply = match handled {
         Ok(reply) => reply,
         // As after a crash, the changes are lost, and the next primary handles the caller's retry.
-        Err(why @ (Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost)) => {
+        Err(err @ (Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost)) => {
             drop(request);
-            delivery.reply(Err(context.handle_interrupted(why)));
+            delivery.reply(Err(context.handle_interrupted(err)));
             return false;
         }
         // The changes that the handler made before it failed are kept. A retry gets the same failure, and doesn't run
         // the handler again.
-        Err(why) => Err(context.handle_interrupted(why)),
+        Err(err) => Err(context.handle_interrupted(err)),
     };
 
     delivery.is_refused = reply.is_err() && (is_withheld || worker.has_refused());
     let is_ok = reply.is_ok();
-    let Err(why) = request.finish_at(context.now, delivery, changes, reply) else { return is_ok };
+    let Err(err) = request.finish_at(context.now, delivery, changes, reply) else { return is_ok };
     if changed {
         // The worker's state has changes that are not in the log.
-        context.failure = Some(Interrupted::Failed(why.to_string()));
+        context.failure = Some(Interrupted::Failed(err.to_string()));
     }
     false
 }
@@ -537,9 +537,9 @@ impl BatchContext {
 
     /// Returns the error for the caller. The instance terminates, unless the handler never started.
     #[cold]
-    fn handle_interrupted(&mut self, why: Interrupted) -> CallError {
-        let error = why.call_error();
-        self.failure = Some(why).filter(|why| !matches!(why, Interrupted::Failed(_) | Interrupted::Refused));
+    fn handle_interrupted(&mut self, reason: Interrupted) -> CallError {
+        let error = reason.call_error();
+        self.failure = Some(reason).filter(|reason| !matches!(reason, Interrupted::Failed(_) | Interrupted::Refused));
         error
     }
 

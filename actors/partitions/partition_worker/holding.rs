@@ -84,7 +84,7 @@ impl PartitionWorker {
                 slot.admit(&self.lease_guard, &delivery, Instant::now() >= delivery.deadline, now),
                 &state.log,
             ) {
-                (Err(why), _) => delivery.reply(Err(why)),
+                (Err(reason), _) => delivery.reply(Err(reason)),
                 (Ok(()), _) if may_retry => delivery.reply(Err(CallError::NotReady)),
                 (Ok(()), Some(log)) if delivery.is_session_request() => log.handle_session_request(delivery),
                 // A retry of a call that was already carried out gets the stored reply.

@@ -111,8 +111,8 @@ impl PartitionWorker {
                 }
                 InstanceState::Running { .. } | InstanceState::Restoring if !state.held.is_empty() => {
                     let held = std::mem::take(&mut state.held);
-                    if let Err(why) = self.serve(state, held).await {
-                        self.handle_failure(state, &why);
+                    if let Err(err) = self.serve(state, held).await {
+                        self.handle_failure(state, &err);
                     }
                 }
                 InstanceState::Running { .. } | InstanceState::Restoring | InstanceState::Ended => break,
@@ -167,7 +167,7 @@ impl PartitionWorker {
     }
 
     fn handle_start_ended(&self, state: &mut PartitionWorkerState, since: Instant, started: Started) {
-        let why = match started {
+        let reason = match started {
             Ok(worker) => {
                 state.worker = worker;
                 state.instance_state = InstanceState::Running { since: Instant::now() };
@@ -179,36 +179,36 @@ impl PartitionWorker {
                 return self.announce_start(state);
             }
             Err(
-                why @ (Interrupted::Restarted
+                reason @ (Interrupted::Restarted
                 | Interrupted::Replaced
                 | Interrupted::Killed
                 | Interrupted::LeaseLost),
             ) => {
-                return self.handle_failure(state, &why);
+                return self.handle_failure(state, &reason);
             }
-            Err(Interrupted::Failed(why)) => why,
-            Err(why) => {
-                state.failures.slow_starts += u32::from(matches!(why, Interrupted::TimedOut(_)));
-                why.to_string()
+            Err(Interrupted::Failed(reason)) => reason,
+            Err(reason) => {
+                state.failures.slow_starts += u32::from(matches!(reason, Interrupted::TimedOut(_)));
+                reason.to_string()
             }
         };
 
         self.supervised.actor_tracker().count(self.supervised.actor(), Count::FailedStart);
-        let pause = self.pause(state, &why);
+        let pause = self.pause(state, &reason);
         if state.failures.starts_fail_since.is_none() {
             tracing::warn!(
                 worker = &*state.label,
-                error = why,
+                error = reason,
                 "worker did not start, retrying with growing pauses"
             );
         }
 
         if state.failures.starts_fail_since.get_or_insert(since).elapsed() + pause >= BRIEF {
-            self.report(state, Trouble::FailsToStart, &why);
+            self.report(state, Trouble::FailsToStart, &reason);
             let actor = state.actor;
             let kind = self.kind.name.clone();
             // The manager may have exited by now.
-            drop(self.manager.cast(PartitionManagerMsg::WorkerFailsToStart { actor, kind, why }));
+            drop(self.manager.cast(PartitionManagerMsg::WorkerFailsToStart { actor, kind, reason }));
         }
     }
 
@@ -224,9 +224,9 @@ impl PartitionWorker {
 
     /// Handles an instance that can't continue. The next instance of a replicated worker begins with the state at the
     /// end of the log.
-    pub(super) fn handle_failure(&self, state: &mut PartitionWorkerState, why: &Interrupted) {
+    pub(super) fn handle_failure(&self, state: &mut PartitionWorkerState, reason: &Interrupted) {
         if let InstanceState::Running { since } = state.instance_state {
-            if *why == Interrupted::Replaced {
+            if *reason == Interrupted::Replaced {
                 // Its slot is closed, so only its stop hooks still run.
                 return;
             }
@@ -242,37 +242,37 @@ impl PartitionWorker {
 
         let actor_tracker = self.supervised.actor_tracker();
         actor_tracker.count(self.supervised.actor(), Count::Restart);
-        self.supervised.record_restart(why);
-        match why {
+        self.supervised.record_restart(reason);
+        match reason {
             Interrupted::Restarted | Interrupted::LeaseLost => {
                 state.instance_state = InstanceState::Pausing { until: Instant::now() };
                 return;
             }
-            Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
-                actor_tracker.record_failure(self.supervised.actor(), why);
+            Interrupted::Failed(reason) | Interrupted::PassedOn(reason) => {
+                actor_tracker.record_failure(self.supervised.actor(), reason);
             }
             _ => {}
         }
 
-        let why = why.to_string();
-        if self.pause(state, &why) > BRIEF {
-            self.report(state, Trouble::KeepsFailing, &why);
+        let reason = reason.to_string();
+        if self.pause(state, &reason) > BRIEF {
+            self.report(state, Trouble::KeepsFailing, &reason);
         }
     }
 
-    fn pause(&self, state: &mut PartitionWorkerState, why: &str) -> Duration {
+    fn pause(&self, state: &mut PartitionWorkerState, reason: &str) -> Duration {
         state.failures.in_a_row = state.failures.in_a_row.saturating_add(1);
-        state.failures.last = Some(why.to_owned());
+        state.failures.last = Some(reason.to_owned());
         // Without any delay, a start that fails immediately would never yield its thread.
         let pause =
             self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
-        tracing::debug!(worker = &*state.label, error = why, retry_in = ?pause, "worker failed, restarting it");
+        tracing::debug!(worker = &*state.label, error = reason, retry_in = ?pause, "worker failed, restarting it");
         state.instance_state = InstanceState::Pausing { until: Instant::now() + pause };
         pause
     }
 
-    fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, why: &str) {
-        let reported = self.supervised.actor_tracker().report(self.supervised.actor().clone(), trouble, why);
+    fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, reason: &str) {
+        let reported = self.supervised.actor_tracker().report(self.supervised.actor().clone(), trouble, reason);
         state.failures.reported.replace(reported);
     }
 
@@ -347,8 +347,8 @@ fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWo
     let Some(log) = log else { return Ok(Box::new(AbsentWorker)) };
     match log.state_machine() {
         Ok(machine) => Ok(machine.into_worker(info, log.change_buffer())),
-        Err(CallError::WorkerFailed(why)) => Err(Failure::of(why.text)),
-        Err(why) => Err(Failure::of(why)),
+        Err(CallError::WorkerFailed(err)) => Err(Failure::of(err.text)),
+        Err(err) => Err(Failure::of(err)),
     }
 }
 

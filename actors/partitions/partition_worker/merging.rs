@@ -59,8 +59,8 @@ impl PartitionWorker {
 
         let changes = match compute_changes(worker, delivery.take_body()).await? {
             Ok(changes) => changes,
-            Err(why) => {
-                self.drop_state(slot, delivery, CallError::Rejected, &why);
+            Err(err) => {
+                self.drop_state(slot, delivery, CallError::Rejected, &err);
                 return Ok(());
             }
         };
@@ -76,17 +76,17 @@ impl PartitionWorker {
                 }
             };
 
-            if let Err(why) = apply_changes(worker, &mut changes) {
+            if let Err(err) = apply_changes(worker, &mut changes) {
                 // The changes that were made for the last entry are not in the log.
-                self.drop_state(slot, delivery, CallError::WorkerFailed, &why);
-                return Err(Interrupted::Failed(why));
+                self.drop_state(slot, delivery, CallError::WorkerFailed, &err);
+                return Err(Interrupted::Failed(err));
             }
 
             let entry_changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
             if changes.peek().is_none() {
                 let changed = !entry_changes.is_empty();
                 return match request.finish(delivery, entry_changes, encode_count(count)) {
-                    Err(why) if changed => Err(Interrupted::Failed(why.to_string())),
+                    Err(err) if changed => Err(Interrupted::Failed(err.to_string())),
                     Err(_) => Ok(()),
                     Ok(()) => {
                         self.merge_counters.record_merged(count);
@@ -96,13 +96,13 @@ impl PartitionWorker {
             }
 
             drop(request);
-            if let Err(why) = log.append_changes(entry_changes) {
-                let reason = why.to_string();
-                delivery.reply(Err(why));
+            if let Err(err) = log.append_changes(entry_changes) {
+                let reason = err.to_string();
+                delivery.reply(Err(err));
                 return Err(Interrupted::Failed(reason));
             }
-            if let Err(why) = log.make_durable(Changes::default()).await {
-                delivery.reply(Err(why));
+            if let Err(err) = log.make_durable(Changes::default()).await {
+                delivery.reply(Err(err));
                 return Ok(());
             }
 
@@ -137,13 +137,13 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         delivery: Delivery,
         failure: fn(Box<Failure>) -> CallError,
-        why: &str,
+        reason: &str,
     ) {
         let partition = slot.fence().partition;
         let kind = &self.kind.name;
-        tracing::error!(%partition, %kind, error = why, "state of another cluster cannot be merged, dropped");
+        tracing::error!(%partition, %kind, error = reason, "state of another cluster cannot be merged, dropped");
         self.merge_counters.record_dropped();
-        delivery.reply(Err(failure(format!("the state cannot be merged: {why}").into())));
+        delivery.reply(Err(failure(format!("the state cannot be merged: {reason}").into())));
     }
 }
 
@@ -168,7 +168,7 @@ async fn compute_changes(
         let computed = compute_changes_now(&*moved, &state);
         (moved, computed)
     });
-    let (returned, computed) = computing.await.map_err(|why| Interrupted::Failed(why.to_string()))?;
+    let (returned, computed) = computing.await.map_err(|err| Interrupted::Failed(err.to_string()))?;
     *worker = returned;
     Ok(computed)
 }
@@ -176,7 +176,7 @@ async fn compute_changes(
 fn compute_changes_now(worker: &dyn RunningWorker, state: &[u8]) -> Result<Vec<Bytes>, String> {
     let computed = catch_unwind(AssertUnwindSafe(|| worker.changes_to_merge(state)));
     let computed = computed.map_err(|panic| format!("the merge panicked: {}", panic_text(&*panic)))?;
-    let changes = computed.map_err(|why| why.to_string())?;
+    let changes = computed.map_err(|err| err.to_string())?;
     match changes.iter().find(|change| change.len() > CHANGES_LEN_MAX) {
         Some(long) => {
             Err(format!("a change has {} bytes, at most {CHANGES_LEN_MAX} are accepted", long.len()))
@@ -200,7 +200,7 @@ fn apply_changes(
         let applied = catch_unwind(AssertUnwindSafe(|| worker.apply_change(change)));
         applied
             .map_err(|panic| format!("a change panicked: {}", panic_text(&*panic)))?
-            .map_err(|why| why.to_string())?;
+            .map_err(|err| err.to_string())?;
     }
     Ok(())
 }

@@ -480,7 +480,7 @@ fn is_built_in(message: MessageId) -> bool {
 
 /// The caller passed an idempotency key, but the worker of this message keeps no state.
 pub(super) fn no_deduplication_error() -> CallError {
-    let why = "the worker of this message has no replicated state, so it cannot detect duplicates by an \
+    let reason = "the worker of this message has no replicated state, so it cannot detect duplicates by an \
                idempotency key; nothing changed";
-    refused(why)
+    refused(reason)
 }

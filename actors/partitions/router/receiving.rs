@@ -225,7 +225,7 @@ pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
 /// Handles [`ERASE`].
 fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
     let request =
-        codec::decode(body, body.len()).map_err(|why| CallError::Rejected(why.to_string().into()))?;
+        codec::decode(body, body.len()).map_err(|err| CallError::Rejected(err.to_string().into()))?;
     let erased = slot.log().ok_or(CallError::NotReady)?.erase_replies(request)?;
     Ok(codec::encode(&erased))
 }

@@ -84,7 +84,7 @@ impl Router {
     /// Handles a [`restore::Confirm`].
     pub(super) fn confirm_restore(&self, slot: &WorkerSlot, body: &[u8]) -> Reply {
         let restore::Confirm { version, epoch, sequence } =
-            codec::decode_body(body).map_err(|why| CallError::Rejected(why.to_string().into()))?;
+            codec::decode_body(body).map_err(|err| CallError::Rejected(err.to_string().into()))?;
         let pause = self.shared.lease_guard.restore_pause();
         if !pause.has_version(version) || !slot.has_started() {
             return Err(CallError::NotReady);

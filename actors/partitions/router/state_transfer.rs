@@ -123,9 +123,9 @@ impl Router {
                             merged.fetch_add(1, Ordering::Relaxed);
                             changes.fetch_add(count, Ordering::Relaxed);
                         }
-                        Err(why) => {
+                        Err(err) => {
                             tracing::error!(
-                                %partition, %kind, error = %why,
+                                %partition, %kind, error = %err,
                                 "state cannot be merged into the joined cluster, dropped"
                             );
                             dropped.fetch_add(1, Ordering::Relaxed);
@@ -150,7 +150,7 @@ impl Router {
             let (version, result) = self.try_transfer(partition, &mut outgoing).await;
             match result {
                 Err(
-                    why @ (CallError::Stale { .. }
+                    reason @ (CallError::Stale { .. }
                     | CallError::NotReady
                     | CallError::NoQuorum
                     | CallError::Fenced { .. }
@@ -159,7 +159,7 @@ impl Router {
                 ) => {
                     let kind = &outgoing.kind;
                     let retry_in = RESEND_WAITS.first + wait;
-                    tracing::debug!(%partition, %kind, error = %why, ?retry_in, "state not merged yet, retrying");
+                    tracing::debug!(%partition, %kind, error = %reason, ?retry_in, "state not merged yet, retrying");
                 }
                 result => return result,
             }
@@ -200,7 +200,7 @@ impl Router {
         let result = match found {
             Ok((fence, None)) => self.merge_local(fence, &outgoing.kind, outgoing.state.clone()).await,
             Ok((fence, Some(node))) => self.send_state(&node, fence, outgoing).await,
-            Err(why) => Err(why),
+            Err(err) => Err(err),
         };
         (version, result)
     }
@@ -218,16 +218,16 @@ impl Router {
         let header: TransferHeader = (fence, outgoing.kind.clone(), bytes.len() as u64, uncompressed_len);
         let opening = self.shared.transport.open_bulk(node, Service::Partition, codec::encode(&header));
         let opened = timeout(CHUNK_WITHIN, opening).await.map_err(timed_out)?;
-        let mut sink = opened.map_err(|why| call_error_of(&why))?;
+        let mut sink = opened.map_err(|err| call_error_of(&err))?;
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes.len().min(CHUNK_LEN_MAX));
             let sent = timeout(CHUNK_WITHIN, sink.send(chunk)).await.map_err(timed_out)?;
-            sent.map_err(|why| call_error_of(&why))?;
+            sent.map_err(|err| call_error_of(&err))?;
         }
         let reply = timeout(REPLY_WITHIN, sink.finish()).await.map_err(timed_out)?;
-        let reply = reply.map_err(|why| call_error_of(&why))?;
-        codec::decode_body(&reply).unwrap_or_else(|why| {
-            Err(CallError::WorkerFailed(format!("the other node sent a malformed answer: {why}").into()))
+        let reply = reply.map_err(|err| call_error_of(&err))?;
+        codec::decode_body(&reply).unwrap_or_else(|err| {
+            Err(CallError::WorkerFailed(format!("the other node sent a malformed answer: {err}").into()))
         })
     }
 
@@ -242,7 +242,7 @@ impl Router {
         // The channel always receives a value, because a dropped delivery sends one.
         let outcome = receiver.await.unwrap_or(AttemptOutcome::Reply(Err(CallError::NotReady)));
         let reply = outcome.into_reply()?;
-        codec::decode_body(&reply).map_err(|why| CallError::WorkerFailed(why.to_string().into()))
+        codec::decode_body(&reply).map_err(|err| CallError::WorkerFailed(err.to_string().into()))
     }
 
     fn mergeable_index(&self, fence: Fence, kind: &Kind) -> Result<usize, CallError> {
@@ -257,9 +257,9 @@ impl Router {
     /// Receives a state from another node.
     async fn receive_state(&self, stream: &mut BulkStream) -> MergeResult {
         let unreadable =
-            |why: String| CallError::Rejected(format!("the received state is invalid: {why}").into());
+            |err: String| CallError::Rejected(format!("the received state is invalid: {err}").into());
         let (fence, kind, len, uncompressed_len): TransferHeader =
-            codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|why| unreadable(why.to_string()))?;
+            codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|err| unreadable(err.to_string()))?;
         self.mergeable_index(fence, &kind)?;
         if len > STATE_LEN_MAX as u64 {
             return Err(unreadable(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted")));
@@ -285,7 +285,7 @@ impl Router {
 
         let state = compress::unpack(bytes.freeze(), uncompressed_len)
             .await
-            .map_err(|why| unreadable(why.to_string()))?;
+            .map_err(|err| unreadable(err.to_string()))?;
         self.merge_local(fence, &kind, state).await
     }
 }
@@ -303,8 +303,8 @@ impl ServeBulk for Router {
         let router = self.clone();
         task::spawn(async move {
             let result = router.receive_state(&mut stream).await;
-            if let Err(CallError::Rejected(why)) = &result {
-                tracing::warn!(from = %stream.from(), error = why.text, "state of another cluster rejected");
+            if let Err(CallError::Rejected(reason)) = &result {
+                tracing::warn!(from = %stream.from(), error = reason.text, "state of another cluster rejected");
                 // Drain the stream, because the sender reads the response only after its last chunk.
                 while let Ok(Some(Ok(_))) = timeout(CHUNK_WITHIN, stream.next()).await {}
             }

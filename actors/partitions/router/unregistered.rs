@@ -158,7 +158,7 @@ impl Router {
             };
             let description: Description = match self.execute(call).await {
                 Ok(reply) => codec::decode(&reply, codec::FRAME_LEN_MAX)
-                    .map_err(|why| CallError::Rejected(why.to_string().into()))?,
+                    .map_err(|err| CallError::Rejected(err.to_string().into()))?,
                 Err(CallError::Rejected(_)) => return Ok(None),
                 Err(failure) => return Err(failure),
             };

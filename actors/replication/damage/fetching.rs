@@ -95,7 +95,7 @@ impl Repairs {
                 false => Outcome::Open("runs an older version of tumen"),
             };
             match outcome {
-                Outcome::Open(why) => obstacles.push(format!("{node} {why}")),
+                Outcome::Open(reason) => obstacles.push(format!("{node} {reason}")),
                 Outcome::Outdated(position) if laggards.may_catch_up(self.local.now(), node, position) => {
                     obstacles.push(format!("{node} is catching up"));
                 }

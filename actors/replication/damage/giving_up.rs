@@ -68,7 +68,7 @@ impl Repairs {
         let answer = self
             .ask_for_lost_rows(&node, partition, true)
             .await
-            .map_err(|why| RowsNotAbandoned::Unfinished(why.to_string()))?;
+            .map_err(|err| RowsNotAbandoned::Unfinished(err.to_string()))?;
         answer.map_or(Ok(Vec::new()), |lost| lost.ranges)
     }
 
@@ -93,7 +93,7 @@ impl Repairs {
         let answers = task::join_all(asking).await;
         let mut damaged = Vec::new();
         for (member, answer) in members.into_iter().zip(answers) {
-            let answer = answer.map_err(|why| RowsNotAbandoned::Refused(why.to_string()))?;
+            let answer = answer.map_err(|err| RowsNotAbandoned::Refused(err.to_string()))?;
             damaged.extend(answer.map(|lost| (member.name(), lost)));
         }
         let Some((node, lost)) = damaged.into_iter().max_by_key(|(_, lost)| lost.position) else {
@@ -164,11 +164,11 @@ impl Repairs {
         attempts.may_follow_loss = !snapshot.all_have(Feature::Supervision);
         obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
         if !obstacles.is_empty() {
-            let why = format!(
+            let reason = format!(
                 "they may be intact, but {}; `tumen doctor` says what to do",
                 obstacles.join(", and ")
             );
-            return Err(RowsNotAbandoned::Refused(why));
+            return Err(RowsNotAbandoned::Refused(reason));
         }
 
         let ranges: Vec<_> = gaps.missing.iter().map(ToString::to_string).collect();
@@ -200,24 +200,24 @@ impl Repairs {
         if let Some(older) =
             others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
         {
-            let why = format!(
+            let reason = format!(
                 "{} has older rows, which its version would overwrite; upgrade it first",
                 older.name()
             );
-            return Err(RowsNotAbandoned::Refused(why));
+            return Err(RowsNotAbandoned::Refused(reason));
         }
 
         others.retain(|member| member.info.has(Feature::Supervision));
         for member in others {
             let node = member.name();
-            let why = match self.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {
+            let reason = match self.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {
                 Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
-                Ok(ReplicaRequestReply::SetAside(Err(why))) => {
-                    format!("on {node}, {why}; make room there")
+                Ok(ReplicaRequestReply::SetAside(Err(reason))) => {
+                    format!("on {node}, {reason}; make room there")
                 }
                 Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
             };
-            return Err(RowsNotAbandoned::Refused(why));
+            return Err(RowsNotAbandoned::Refused(reason));
         }
         Ok(())
     }

@@ -47,12 +47,12 @@ const UNAPPLIED_LEN_MAX: usize = codec::STATE_LEN_MAX / 2;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StateError {
     /// An entry or one of its changes is unreadable.
-    #[error("the entry at {position} cannot be applied: {why}")]
+    #[error("the entry at {position} cannot be applied: {reason}")]
     Entry {
         /// Position of the entry.
         position: LogPosition,
         /// Reason for the failure.
-        why: String,
+        reason: String,
     },
     /// A state snapshot is unreadable.
     #[error("a state snapshot cannot be read: {0}")]
@@ -202,20 +202,20 @@ impl ReplicatedState {
     /// Decodes the next entry, and applies it.
     pub(crate) fn apply_encoded(&mut self, position: LogPosition, data: &Bytes) -> Result<(), StateError> {
         let entry = LogEntry::decode(data.clone())
-            .map_err(|why| StateError::Entry { position, why: why.to_string() })?;
+            .map_err(|err| StateError::Entry { position, reason: err.to_string() })?;
         self.apply(position, Some(&entry))
     }
 
     /// Applies the next entry. `None`: the entry has no data.
     pub(crate) fn apply(&mut self, position: LogPosition, entry: Option<&LogEntry>) -> Result<(), StateError> {
         if let Some(entry) = entry {
-            let state_error = |why: String| StateError::Entry { position, why };
+            let state_error = |reason: String| StateError::Entry { position, reason };
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 self.apply_changes(changes).map_err(state_error)?;
             }
             let mut rows = self.table_kinds.changes_in(entry).peekable();
             if rows.peek().is_some() {
-                self.table.apply(Some(position), rows).map_err(|why| state_error(why.to_string()))?;
+                self.table.apply(Some(position), rows).map_err(|reason| state_error(reason.to_string()))?;
             }
             self.sessions.apply(position, entry);
         }
@@ -239,7 +239,7 @@ impl ReplicatedState {
         if let Some(index) = self.kinds.index_of(kind) {
             if self.table_kinds.part_of(&changes[0].kind).is_none() {
                 let completeness = self.state_machines[index].apply_all(changes);
-                let completeness = completeness.map_err(|why| format!("a change of {kind}: {why}"))?;
+                let completeness = completeness.map_err(|err| format!("a change of {kind}: {err}"))?;
                 self.is_partial |= completeness == Completeness::Partial;
             }
             self.has_data[index] = true;
@@ -278,7 +278,7 @@ impl ReplicatedState {
 
     /// Creates a worker with the same state that can run ahead of this one.
     pub(crate) fn fork(&self, kind: KindIndex) -> Result<Box<dyn StateMachine>, StateError> {
-        self.state_machines[usize::from(kind.0)].fork().map_err(|why| StateError::Unwritable(why.to_string()))
+        self.state_machines[usize::from(kind.0)].fork().map_err(|err| StateError::Unwritable(err.to_string()))
     }
 
     /// Handles a read-only message.

@@ -129,7 +129,7 @@ impl WorkerLog {
 
     /// Returns the reason if this program can't read the replica.
     pub(crate) fn check_readable(&self) -> Result<(), Failure> {
-        self.replica.unreadable().map_or(Ok(()), |why| Err(Failure::of(why)))
+        self.replica.unreadable().map_or(Ok(()), |reason| Err(Failure::of(reason)))
     }
 
     /// This node's knowledge of the cluster's kinds.
@@ -200,7 +200,7 @@ impl WorkerLog {
         }
         match PrimaryState::serving(self.replica.lock_primary().as_deref_mut(), &self.fence) {
             Ok(primary) => primary.finish_reads(self.kind, reads),
-            Err(why) => reads.into_iter().for_each(|read| read.delivery.reply(Err(why.clone()))),
+            Err(err) => reads.into_iter().for_each(|read| read.delivery.reply(Err(err.clone()))),
         }
     }
 
@@ -341,8 +341,8 @@ impl WorkerLog {
     /// Handles a client's message about its session.
     pub fn handle_session_request(&self, mut delivery: Delivery) {
         let Ok(request) = codec::decode_body::<SessionControl>(&delivery.take_body()) else {
-            let why = "the session request is malformed";
-            return delivery.reply(Err(CallError::Rejected(why.into())));
+            let reason = "the session request is malformed";
+            return delivery.reply(Err(CallError::Rejected(reason.into())));
         };
 
         let now = self.services.local.now();
@@ -360,7 +360,7 @@ impl WorkerLog {
                         Ok(primary) => {
                             primary.open_session(now, &self.fence, nonce, delivery, encode, actions);
                         }
-                        Err(why) => delivery.reply(Err(why)),
+                        Err(reason) => delivery.reply(Err(reason)),
                     }
                 });
             }
@@ -440,7 +440,7 @@ impl LockedLog<'_> {
 
     fn begin_request(&mut self, delivery: Option<&mut Delivery>) -> Result<(), AttemptOutcome> {
         let now = self.now;
-        self.serving().map_err(|why| AttemptOutcome::Reply(Err(why)))?.begin_request(now, delivery)
+        self.serving().map_err(|err| AttemptOutcome::Reply(Err(err)))?.begin_request(now, delivery)
     }
 
     #[inline]
@@ -453,7 +453,7 @@ impl LockedLog<'_> {
         let Self { log, now, .. } = *self;
         match self.serving() {
             Ok(primary) => primary.finish_request(now, &log.fence, log.kind, handled),
-            Err(why) => Err(Box::new((handled.delivery, why))),
+            Err(err) => Err(Box::new((handled.delivery, err))),
         }
     }
 
@@ -475,10 +475,10 @@ impl LockedLog<'_> {
 
         let finished = self.finish_request(Handled { delivery, changes, reply, has_logged_steps: false });
         finished.map_err(|rejected| {
-            let (delivery, why) = *rejected;
+            let (delivery, reason) = *rejected;
             self.abandon(&delivery);
-            delivery.reply(Err(why.clone()));
-            why
+            delivery.reply(Err(reason.clone()));
+            reason
         })
     }
 
@@ -556,12 +556,12 @@ impl RunningRequest<'_> {
         }
 
         result.map_err(|rejected| {
-            let (delivery, why) = *rejected;
+            let (delivery, reason) = *rejected;
             // The log keeps the earlier steps, so the error must not say that nothing changed (C4).
             let error =
-                if has_logged_steps { CallError::Timeout { maybe_applied: true } } else { why.clone() };
+                if has_logged_steps { CallError::Timeout { maybe_applied: true } } else { reason.clone() };
             delivery.reply(Err(error));
-            why
+            reason
         })
     }
 }

@@ -127,9 +127,9 @@ impl AppliedState {
     }
 
     /// Records that the state could not be serialised.
-    pub(super) fn handle_unwritable(&mut self, why: &StateError) {
+    pub(super) fn handle_unwritable(&mut self, err: &StateError) {
         // An earlier error, such as a change that panicked, is the cause and stays in the reports.
-        self.error.get_or_insert_with(|| why.clone());
+        self.error.get_or_insert_with(|| err.clone());
     }
 
     /// Applies the committed entries, and returns their number. `fence` names the partition if that fails.
@@ -158,10 +158,10 @@ impl AppliedState {
                 (None, Body::Data(data)) => state.apply_encoded(position, data),
                 (None, Body::Opening) => state.apply(position, None),
             };
-            if let Err(why) = applied {
+            if let Err(err) = applied {
                 let partition = fence.map(|fence| tracing::field::display(fence.partition));
-                tracing::error!(partition, error = %why, "replica cannot apply its log, it is no longer usable");
-                self.error = Some(why);
+                tracing::error!(partition, error = %err, "replica cannot apply its log, it is no longer usable");
+                self.error = Some(err);
                 break;
             }
         }

@@ -123,7 +123,7 @@ impl LocalReplica {
     /// Reason why this program can't read the replica's data, if it can't.
     pub(crate) fn unreadable(&self) -> Option<String> {
         match self.read().applied.error() {
-            Some(why @ (StateError::Entry { .. } | StateError::Snapshot(_))) => Some(why.to_string()),
+            Some(reason @ (StateError::Entry { .. } | StateError::Snapshot(_))) => Some(reason.to_string()),
             Some(StateError::Unwritable(_) | StateError::Unnumbered | StateError::Files(_)) | None => None,
         }
     }

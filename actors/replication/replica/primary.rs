@@ -206,8 +206,8 @@ impl PrimaryState {
         applied: &AppliedState,
         kind: KindIndex,
     ) -> Result<Box<dyn StateMachine>, CallError> {
-        if let Some(why) = applied.error() {
-            return Err(CallError::WorkerFailed(why.to_string().into()));
+        if let Some(reason) = applied.error() {
+            return Err(CallError::WorkerFailed(reason.to_string().into()));
         }
 
         if let (Some(rows), Some(replicated)) = (&self.rows, self.kinds.iter().nth(kind.0.into())) {
@@ -218,7 +218,7 @@ impl PrimaryState {
         }
 
         let state = applied.state().lock();
-        let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
+        let mut machine = state.fork(kind).map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
 
         let replica_log = self.logic.own_replica();
         let applied = state.applied().sequence;
@@ -227,12 +227,12 @@ impl PrimaryState {
                 continue;
             };
             let entry =
-                LogEntry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
+                LogEntry::decode(data.clone()).map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 if state.is_of_kind(&changes[0], kind) {
                     machine
                         .apply_all(changes)
-                        .map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
+                        .map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
                 }
             }
         }
@@ -321,7 +321,7 @@ impl PrimaryState {
             };
             match self.append(now, fence, entry) {
                 Ok(position) => self.track_phases(now, position),
-                Err(why) => return Err(Box::new((delivery, why))),
+                Err(err) => return Err(Box::new((delivery, err))),
             }
             if let Some(identity) = &identity {
                 self.open_requests.handle_logged(identity);
@@ -461,7 +461,7 @@ impl PrimaryState {
             OpenDecision::Exists(id) => (id.0, false),
             OpenDecision::Open => match self.append(now, fence, LogEntry::OpenSession { nonce }) {
                 Ok(position) => (position, true),
-                Err(why) => return delivery.reply(Err(why)),
+                Err(err) => return delivery.reply(Err(err)),
             },
         };
         if changed {
@@ -801,7 +801,7 @@ impl PrimaryState {
             _ => entry.to_bytes(),
         };
         let len = data.len();
-        let position = self.logic.append(fence, data).map_err(|why| match why {
+        let position = self.logic.append(fence, data).map_err(|err| match err {
             AppendError::Fenced(_) => CallError::Fenced { changed: false },
             AppendError::NotServing(_) => CallError::NotReady,
             AppendError::Overloaded(_) => CallError::Overloaded,

@@ -109,8 +109,8 @@ impl LocalReplica {
         inner.apply_committed();
         // If this program can't read a state or an entry, it still passes the last bytes on, because the receiver may
         // be able to.
-        if let Some(why @ StateError::Unwritable(_)) = inner.applied.error() {
-            return Err(why.clone());
+        if let Some(reason @ StateError::Unwritable(_)) = inner.applied.error() {
+            return Err(reason.clone());
         }
         let shared = Arc::clone(inner.applied.state());
         // Serialising can take long, and the log must keep accepting entries meanwhile.
@@ -118,8 +118,8 @@ impl LocalReplica {
         let written = write(&shared.lock());
         // This also applies the entries that were committed while the state was locked.
         self.with(out, |inner, _, _| {
-            if let Err(why @ StateError::Unwritable(_)) = &written {
-                inner.applied.handle_unwritable(why);
+            if let Err(reason @ StateError::Unwritable(_)) = &written {
+                inner.applied.handle_unwritable(reason);
             }
         });
         written
@@ -133,8 +133,8 @@ impl LocalReplica {
             // A running comparison notices that the state has moved on, and starts again.
             inner.applied.end_hold();
             inner.apply_committed();
-            if let Some(why) = inner.applied.error() {
-                return Err(why.clone());
+            if let Some(reason) = inner.applied.error() {
+                return Err(reason.clone());
             }
             let is_behind =
                 inner.applied.position().sequence < inner.role.replica_log().commit_position().sequence;

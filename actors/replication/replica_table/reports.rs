@@ -36,7 +36,7 @@ impl ReplicaTable {
 
     /// Replicas on this node that this program can't read, with kind, field and reason.
     pub(crate) fn unreadable(&self) -> BTreeMap<PartitionId, String> {
-        let problem = self.kinds().cluster_kinds().problem().map(|why| why.to_string());
+        let problem = self.kinds().cluster_kinds().problem().map(|reason| reason.to_string());
         let unreadable = |replica: &Arc<LocalReplica>| {
             let problem = if replica.partition.group == GroupId::Users { problem.clone() } else { None };
             Some((replica.partition, problem.or_else(|| replica.unreadable())?))
@@ -142,16 +142,16 @@ impl ReplicaTable {
             let exporting = task::spawn_blocking(move || exported.export_states());
             let exported_states = match tokio::time::timeout_at(deadline, exporting).await {
                 Ok(Ok(Ok(exported_states))) => exported_states,
-                Ok(Ok(Err(why))) => {
+                Ok(Ok(Err(err))) => {
                     tracing::warn!(
-                        %partition, error = %why,
+                        %partition, error = %err,
                         "replica is broken, its state is not transferred to the joined cluster"
                     );
                     continue;
                 }
-                Ok(Err(why)) => {
+                Ok(Err(err)) => {
                     tracing::warn!(
-                        %partition, error = %why,
+                        %partition, error = %err,
                         "reading a replica failed, its state is not transferred to the joined cluster"
                     );
                     continue;
@@ -168,9 +168,9 @@ impl ReplicaTable {
             for (kind, state) in exported_states {
                 match state {
                     Ok(state) => states.push((partition, kind, state)),
-                    Err(why) => {
+                    Err(err) => {
                         tracing::warn!(
-                            %partition, %kind, error = %why,
+                            %partition, %kind, error = %err,
                             "state cannot be exported, it is not transferred to the joined cluster"
                         );
                     }

@@ -90,15 +90,15 @@ impl LoadedReplicas {
             });
         };
 
-        let why = match open(&data_dir, node, &replicated_kinds, config, budget, clock, None).await {
+        let reason = match open(&data_dir, node, &replicated_kinds, config, budget, clock, None).await {
             Ok(loaded) => return Ok(loaded),
-            Err(LoadFailure::Fatal(why)) => return Err(LoadError(why)),
-            Err(LoadFailure::Damaged(why)) => why,
+            Err(LoadFailure::Fatal(reason)) => return Err(LoadError(reason)),
+            Err(LoadFailure::Damaged(reason)) => reason,
         };
 
         let dir = data_dir.clone();
         let owner = node.clone();
-        let rebuilding = task::spawn_blocking(move || rebuild(&dir, &why, &owner, clock));
+        let rebuilding = task::spawn_blocking(move || rebuild(&dir, &reason, &owner, clock));
         let aside = rebuilding.await.map_err(|ended| LoadError(ended.to_string()))??;
 
         let mut loaded = open(&data_dir, node, &replicated_kinds, config, budget, clock, aside).await?;
@@ -118,29 +118,29 @@ impl LoadedReplicas {
 }
 
 /// Replaces a damaged store. Returns where the old files were quarantined.
-fn rebuild(dir: &DataDir, why: &str, node: &NodeName, clock: Clock) -> Result<Option<PathBuf>, LoadFailure> {
-    let DataDir::Real(path) = dir else { return Err(LoadFailure::Fatal(why.to_owned())) };
-    let why = format!("{REPLICAS_FILE_NAME} is damaged ({why})");
-    let aside = set_aside(dir, &why)?;
+fn rebuild(dir: &DataDir, reason: &str, node: &NodeName, clock: Clock) -> Result<Option<PathBuf>, LoadFailure> {
+    let DataDir::Real(path) = dir else { return Err(LoadFailure::Fatal(reason.to_owned())) };
+    let reason = format!("{REPLICAS_FILE_NAME} is damaged ({reason})");
+    let aside = set_aside(dir, &reason)?;
     rebuilding::replace(path, node, clock).map_err(|error| {
-        LoadFailure::Fatal(format!("{why}, and cannot be rebuilt: {error}; nothing was deleted"))
+        LoadFailure::Fatal(format!("{reason}, and cannot be rebuilt: {error}; nothing was deleted"))
     })?;
-    tracing::warn!(error = why, "replica store is damaged: it was rebuilt from its intact records");
+    tracing::warn!(error = reason, "replica store is damaged: it was rebuilt from its intact records");
     Ok(aside)
 }
 
 /// Keeps all files as they are now, and returns their place. A simulated disk keeps none.
-fn set_aside(dir: &DataDir, why: &str) -> Result<Option<PathBuf>, LoadFailure> {
+fn set_aside(dir: &DataDir, reason: &str) -> Result<Option<PathBuf>, LoadFailure> {
     let DataDir::Real(path) = dir else { return Ok(None) };
-    let aside = setting_aside::keep_all_files(path, why).map_err(|error| {
+    let aside = setting_aside::keep_all_files(path, reason).map_err(|error| {
         LoadFailure::Fatal(format!(
-            "{why}, and the files in {} cannot be set aside: {error}; nothing was deleted; make room or check the disk, and \
+            "{reason}, and the files in {} cannot be set aside: {error}; nothing was deleted; make room or check the disk, and \
              start again",
             path.display()
         ))
     })?;
     tracing::warn!(
-        error = why,
+        error = reason,
         "data directory is damaged: all its files were set aside; `tumen doctor` shows whether a partition is lost, and \
          `tumen data check {}` what can be saved",
         aside.display()
@@ -156,16 +156,16 @@ pub(super) enum LoadFailure {
 
 impl From<LoadFailure> for LoadError {
     fn from(failure: LoadFailure) -> Self {
-        let (LoadFailure::Fatal(why) | LoadFailure::Damaged(why)) = failure;
-        Self(why)
+        let (LoadFailure::Fatal(reason) | LoadFailure::Damaged(reason)) = failure;
+        Self(reason)
     }
 }
 
 impl From<ReadError> for LoadFailure {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Damaged(why) => Self::Damaged(why.to_string()),
-            ReadError::Foreign(partition, why) => Self::Fatal(unreadable_message(partition, &why)),
+            ReadError::Damaged(reason) => Self::Damaged(reason.to_string()),
+            ReadError::Foreign(partition, reason) => Self::Fatal(unreadable_message(partition, &reason)),
             ReadError::Store(error) => error.into(),
         }
     }
@@ -306,18 +306,18 @@ impl Reader {
         self.manifest.as_ref().is_none_or(|manifest| manifest.is_migrating && !self.segments.has_gap)
     }
 
-    fn distrust(&mut self, why: &str) {
+    fn distrust(&mut self, reason: &str) {
         if std::mem::take(&mut self.is_whole) {
             tracing::warn!(
-                data_dir = %self.dir.path_of("").display(), error = why,
+                data_dir = %self.dir.path_of("").display(), error = reason,
                 "replica journal is not usable: replicas that may be missing acknowledged entries get new store ids"
             );
         }
     }
 
-    fn set_aside(&mut self, why: &str) -> Result<(), LoadFailure> {
+    fn set_aside(&mut self, reason: &str) -> Result<(), LoadFailure> {
         if self.aside.is_none() {
-            self.aside = set_aside(&self.dir, why)?;
+            self.aside = set_aside(&self.dir, reason)?;
         }
         Ok(())
     }
@@ -330,12 +330,12 @@ impl Reader {
             has_data = has_data || !self.dir.read(&segments::file_name(*number))?.is_empty();
         }
         if has_data {
-            let why = format!(
+            let reason = format!(
                 "{REPLICAS_FILE_NAME} was missing, or does not know the segments and tables beside it"
             );
-            self.set_aside(&why)?;
+            self.set_aside(&reason)?;
             self.is_rolled_back = true;
-            self.distrust(&why);
+            self.distrust(&reason);
             // Persist the distrust. Only these files show that the store is outdated, and this start may fail before it
             // has new store ids (K2).
             self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
@@ -400,7 +400,7 @@ impl Reader {
                 self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
             }
             Ok(_) => {}
-            Err(why) => self.distrust(&why.to_string()),
+            Err(err) => self.distrust(&err.to_string()),
         }
 
         if self.is_rolled_back && !self.is_whole {
@@ -436,10 +436,10 @@ impl Reader {
     fn read_remnant(
         &mut self,
         partition: PartitionId,
-        why: &Damage,
+        reason: &Damage,
         clock: Clock,
     ) -> Result<Option<StoredReplica>, LoadFailure> {
-        self.set_aside(&format!("the replica of {partition} is damaged: {why}"))?;
+        self.set_aside(&format!("the replica of {partition} is damaged: {reason}"))?;
         // Only a record in a segment can replace all earlier data of a replica.
         let mut remnant = match self.manifest {
             Some(_) => remnants::read(&self.store, partition, &mut self.segments)?,
@@ -451,7 +451,7 @@ impl Reader {
             saved.former_store_ids.clear();
         }
         tracing::warn!(
-            %partition, error = %why, kept_entries = remnant.as_ref().map_or(0, |it| it.saved.commit_index),
+            %partition, error = %reason, kept_entries = remnant.as_ref().map_or(0, |it| it.saved.commit_index),
             "replica is damaged: it keeps its intact beginning under a new store id, and receives the rest from other nodes"
         );
         Ok(remnant)
@@ -492,9 +492,9 @@ impl Reader {
 
         for partition in all {
             let found = match self.read_replica(partition) {
-                Err(ReadError::Damaged(why)) => {
+                Err(ReadError::Damaged(reason)) => {
                     damaged.push(partition);
-                    self.read_remnant(partition, &why, clock)?
+                    self.read_remnant(partition, &reason, clock)?
                 }
                 found => found?,
             };
@@ -635,9 +635,9 @@ pub(super) fn missing_changes(store: &Store, missing: MissingWrites) -> Result<B
     Ok(batch)
 }
 
-fn unreadable_message(partition: PartitionId, why: &str) -> String {
+fn unreadable_message(partition: PartitionId, reason: &str) -> String {
     format!(
-        "this program cannot read the replica of {partition} on this node, although it is intact ({why}); nothing \
+        "this program cannot read the replica of {partition} on this node, although it is intact ({reason}); nothing \
          was changed; start the program that wrote it, or, if the other nodes have the data, move \
          {REPLICAS_FILE_NAME} away and start again"
     )
@@ -680,12 +680,12 @@ fn read_state(
     position: LogPosition,
     image: StateImage,
 ) -> (ReplicatedState, Option<StateError>) {
-    let why = match ReplicatedState::restore(kinds.clone(), partition, image.clone()) {
+    let reason = match ReplicatedState::restore(kinds.clone(), partition, image.clone()) {
         Ok(state) if state.applied() == position => return (state, None),
         Ok(state) => {
             StateError::Snapshot(format!("it is at position {}, expected {position}", state.applied()))
         }
-        Err(why) => why,
+        Err(reason) => reason,
     };
-    (ReplicatedState::unreadable(kinds.clone(), partition, position, image), Some(why))
+    (ReplicatedState::unreadable(kinds.clone(), partition, position, image), Some(reason))
 }

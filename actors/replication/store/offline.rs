@@ -106,7 +106,7 @@ impl StoredNode {
         let mut node = Self { damage: std::mem::take(&mut logs.damage), ..Self::default() };
         for (name, copy) in [(FILE_NAME, &votes), (REPLICAS_FILE_NAME, &replicas)] {
             if copy.exists() || !path.join(SET_ASIDE_NOTE).exists() {
-                node.damage.extend(copy.damage.as_ref().map(|why| format!("{name}: {why}")));
+                node.damage.extend(copy.damage.as_ref().map(|reason| format!("{name}: {reason}")));
             }
         }
 

@@ -74,20 +74,20 @@ pub(in crate::replication) async fn run(
     let mut left = Vec::new();
     for (partition, position) in through {
         let Some(replica) = parts.replicas.get(*partition) else { continue };
-        if let Err(why) = purge.rewrite_replica(&replica, *position).await
+        if let Err(err) = purge.rewrite_replica(&replica, *position).await
             // The files of a replica that has moved away are removed.
             && parts.replicas.get(*partition).is_some()
         {
-            left.push(format!("{partition}: {why}"));
+            left.push(format!("{partition}: {err}"));
             purge.patience = PATIENCE_AFTER_FAILURE;
         }
     }
 
-    if let Err(why) = purge.remove_old_files().await {
-        left.push(format!("segments and tables: {why}"));
+    if let Err(err) = purge.remove_old_files().await {
+        left.push(format!("segments and tables: {err}"));
     }
-    if let Err(why) = purge.rewrite_store().await {
-        left.push(format!("copies.redb: {why}"));
+    if let Err(err) = purge.rewrite_store().await {
+        left.push(format!("copies.redb: {err}"));
     }
     left
 }

@@ -51,7 +51,7 @@ impl AbandonedRows {
 }
 
 /// Quarantines all files of the replicas as they are now. Nothing may write to them during this call.
-pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
+pub(super) fn keep_all_files(path: &Path, reason: &str) -> io::Result<PathBuf> {
     let dir = DataDir::Real(path.to_owned());
     let mut numbers = segments::numbers(&dir)?;
     numbers.sort_unstable();
@@ -66,7 +66,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
 
     // The node may write to the last segment again, so a link would not keep it.
     let last = numbers.pop().map(segments::file_name);
-    set_aside::create(path, "damaged", why, |to| {
+    set_aside::create(path, "damaged", reason, |to| {
         // This file comes first, so that the next start finds and removes a copy that a crash has interrupted.
         private_files::create(&to.join(STARTING_FILE))?;
         let mark = path.join(end_mark::FILE_NAME).try_exists()?.then(|| end_mark::FILE_NAME.to_owned());
@@ -120,11 +120,11 @@ impl Disk {
         ranges: Vec<KeyRange>,
     ) -> Result<Option<PathBuf>, StoreError> {
         let partition = replica.partition;
-        let why = format!("{partition}: its damaged rows were given up");
+        let reason = format!("{partition}: its damaged rows were given up");
         self.set_aside_together(
             clock,
             vec![Arc::clone(replica)],
-            why,
+            reason,
             Some(AbandonedRows { partition, ranges }),
         )
         .await
@@ -134,7 +134,7 @@ impl Disk {
         self: &Arc<Self>,
         clock: Clock,
         replicas: Vec<Arc<LocalReplica>>,
-        why: String,
+        reason: String,
         given_up: Option<AbandonedRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         if !self.is_real() {
@@ -143,7 +143,7 @@ impl Disk {
         // Under this lock the trimming deletes no state, and only one is in memory.
         let _trimming = self.trimming.lock().await;
         let this = Arc::clone(self);
-        task::spawn_blocking(move || this.set_aside_blocking(clock, &replicas, &why, given_up.as_ref()))
+        task::spawn_blocking(move || this.set_aside_blocking(clock, &replicas, &reason, given_up.as_ref()))
             .await
             .unwrap_or(Err(StoreError::Closed))
     }
@@ -152,7 +152,7 @@ impl Disk {
         &self,
         clock: Clock,
         replicas: &[Arc<LocalReplica>],
-        why: &str,
+        reason: &str,
         given_up: Option<&AbandonedRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         if !self.is_real() || replicas.is_empty() {
@@ -162,9 +162,9 @@ impl Disk {
             self.write_replicas(replicas, to, clock)?;
             given_up.map_or(Ok(()), |rows| rows.write(to))
         };
-        let aside = set_aside::create(&self.journal.dir.path_of(""), "replica", why, write)
+        let aside = set_aside::create(&self.journal.dir.path_of(""), "replica", reason, write)
             .map_err(|error| self.failure_of(format!("a replica cannot be set aside: {error}")))?;
-        tracing::warn!(aside = %aside.display(), why, "data was set aside, `tumen data salvage` reads it");
+        tracing::warn!(aside = %aside.display(), why = reason, "data was set aside, `tumen data salvage` reads it");
         Ok(Some(aside))
     }
 

@@ -126,8 +126,8 @@ impl Disk {
     }
 
     /// The error with which the node shuts down.
-    pub(in super::super) fn failure_of(&self, why: String) -> StoreError {
-        StoreError::Failed { path: self.journal.dir.path_of(""), reason: why }
+    pub(in super::super) fn failure_of(&self, err: String) -> StoreError {
+        StoreError::Failed { path: self.journal.dir.path_of(""), reason: err }
     }
 
     /// Returns whether tables may move into files.
@@ -209,8 +209,8 @@ impl StateWriter {
                 return give_up();
             }
             Ok(state) => state,
-            Err(StateError::Files(TableError::Failed(why))) => {
-                return self.storage.handle_disk_failed(disk, &disk.failure_of(why));
+            Err(StateError::Files(TableError::Failed(err))) => {
+                return self.storage.handle_disk_failed(disk, &disk.failure_of(err));
             }
             Err(StateError::Files(error)) => {
                 if !self.local.stopping.is_cancelled() {
@@ -219,8 +219,8 @@ impl StateWriter {
                 }
                 return give_up();
             }
-            Err(why) => {
-                tracing::error!(%partition, error = %why, "replica state cannot be serialised");
+            Err(err) => {
+                tracing::error!(%partition, error = %err, "replica state cannot be serialised");
                 return give_up();
             }
         };

@@ -180,13 +180,13 @@ impl ReplicaStorage {
     pub(in super::super) async fn set_aside(
         &self,
         replica: &Arc<LocalReplica>,
-        why: &str,
+        reason: &str,
     ) -> Result<Option<PathBuf>, StoreError> {
         let Some(disk) = &self.disk else { return Ok(None) };
         disk.set_aside_together(
             self.local.clock,
             vec![Arc::clone(replica)],
-            format!("{}: {why}", replica.partition),
+            format!("{}: {reason}", replica.partition),
             None,
         )
         .await
@@ -196,11 +196,11 @@ impl ReplicaStorage {
     pub(crate) async fn set_partitions_aside(
         &self,
         partitions: Vec<PartitionId>,
-        why: &str,
+        reason: &str,
     ) -> Result<Option<PathBuf>, StoreError> {
         let replicas = partitions.into_iter().filter_map(|partition| self.replicas.get(partition)).collect();
         let Some(disk) = &self.disk else { return Ok(None) };
-        disk.set_aside_together(self.local.clock, replicas, why.to_owned(), None).await
+        disk.set_aside_together(self.local.clock, replicas, reason.to_owned(), None).await
     }
 
     /// Quarantines the replicas of another cluster. Returns `false` if that failed, in which case the node shuts down

@@ -162,7 +162,7 @@ impl<'a> TableUpkeep<'a> {
             let begun = Instant::now();
             match self.disk.files.write(move || merge.run()).await {
                 Ok(()) => tracing::debug!(%partition, len, took = ?begun.elapsed(), "runs of a table merged"),
-                Err(TableError::Failed(why)) => return self.disk.failure_of(why),
+                Err(TableError::Failed(reason)) => return self.disk.failure_of(reason),
                 Err(error) => {
                     tracing::warn!(%partition, %error, "runs of a table not merged, retrying");
                     upkeep::sleep(ROUND_EVERY).await;

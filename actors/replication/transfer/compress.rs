@@ -155,7 +155,7 @@ fn unpack_now(bytes: &[u8], len: usize) -> Result<Bytes, UnpackError> {
     let state = if bytes.starts_with(&FRAME_MAGIC) {
         decompress_frame(bytes, len)?
     } else {
-        block::decompress(bytes, len).map_err(|why| io::Error::other(why.to_string()))?
+        block::decompress(bytes, len).map_err(|err| io::Error::other(err.to_string()))?
     };
     if state.len() != len {
         return Err(UnpackError::WrongLen { found: state.len(), expected: len });

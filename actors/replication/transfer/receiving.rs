@@ -223,13 +223,13 @@ impl StateReceiver {
                         rows: Some(self.write_rows(move || arriving.finish(version)).await?),
                     });
                 }
-                Err(why) => {
+                Err(err) => {
                     self.kept_copies.keep_arriving(
                         self.local.now(),
                         partition,
                         PartialCopy { id: header.copy, arriving },
                     );
-                    return Err(why);
+                    return Err(err);
                 }
             }
         }
@@ -268,8 +268,8 @@ impl StateReceiver {
             Some(disk) => disk.files.write(step).await,
             None => task::spawn_blocking(step).await?,
         };
-        if let (Some(disk), Err(TableError::Failed(why))) = (self.storage.disk(), &written) {
-            self.storage.handle_disk_failed(disk, &disk.failure_of(why.clone()));
+        if let (Some(disk), Err(TableError::Failed(reason))) = (self.storage.disk(), &written) {
+            self.storage.handle_disk_failed(disk, &disk.failure_of(reason.clone()));
         }
         Ok(written?)
     }
@@ -393,8 +393,8 @@ impl ServeBulk for StateReceiver {
         let this = self.clone();
         self.local.spawn(async move {
             let from = stream.from().clone();
-            if let Err(why) = this.receive_state_snapshot(stream).await {
-                tracing::warn!(%from, error = why.to_string(), "received state snapshot rejected");
+            if let Err(err) = this.receive_state_snapshot(stream).await {
+                tracing::warn!(%from, error = err.to_string(), "received state snapshot rejected");
             }
         });
     }

@@ -70,13 +70,13 @@ fn name(text: &str) -> Name {
 
 async fn start_child(node: &Runtime, text: &str) -> ActorAddress {
     let started = node.names().start(&name(text), spec("", Restart::Permanent), Bytes::new(), WITHIN).await;
-    started.unwrap_or_else(|why| panic!("{text}: {why}")).holder
+    started.unwrap_or_else(|err| panic!("{text}: {err}")).holder
 }
 
 /// Calls the holder of a name. Returns its node and number, and how many calls it has received.
 async fn ask(node: &Runtime, text: &str) -> (String, u64) {
     let answer = node.names().call(&name(text), MessageId::of("tell"), Bytes::new(), WITHIN).await;
-    let answer = answer.unwrap_or_else(|why| panic!("{text} from {}: {why}", node.id()));
+    let answer = answer.unwrap_or_else(|err| panic!("{text} from {}: {err}", node.id()));
     let answer = String::from_utf8(answer.to_vec()).unwrap();
     let (instance, count) = answer.rsplit_once(' ').unwrap();
     (instance.to_owned(), count.parse().unwrap())
@@ -359,7 +359,7 @@ async fn after_repeated_splits_each_name_has_one_holder_that_all_nodes_see() {
 async fn gather_everywhere(node: &Runtime, text: &str) {
     for index in 0..8 {
         let reply = gather_at(node, index, gatherer::gather(), text).await;
-        reply.unwrap_or_else(|why| panic!("{text} at {}: {why}", node.id()));
+        reply.unwrap_or_else(|err| panic!("{text} at {}: {err}", node.id()));
     }
 }
 

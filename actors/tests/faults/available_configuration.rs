@@ -16,7 +16,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 async fn write(node: &Runtime, key: &str, value: Option<&str>) -> ConfigVersion {
     let value = value.map(|value| Json::new(value).unwrap());
     let written = node.configure(Key::new(key).unwrap(), ExpectedVersion::Anything, value, WITHIN).await;
-    written.unwrap_or_else(|why| panic!("{key} at {}: {why}", node.id())).version
+    written.unwrap_or_else(|err| panic!("{key} at {}: {err}", node.id())).version
 }
 
 fn shown(node: &Runtime) -> (ConfigVersion, BTreeMap<String, (u64, String)>) {

@@ -219,10 +219,10 @@ async fn a_monitor_learns_how_an_actor_ended_and_never_confuses_it_with_a_later_
         watched.iter().chain(&gone).all(|watched| !watched.is_finished()),
         "as long as it is there nothing is said"
     );
-    let why = Reason::Crashed("as requested".into());
-    nodes[1].names().unhost(ends.actor, why.clone());
+    let reason = Reason::Crashed("as requested".into());
+    nodes[1].names().unhost(ends.actor, reason.clone());
     for watched in watched {
-        assert_eq!(watched.await.unwrap(), why);
+        assert_eq!(watched.await.unwrap(), reason);
     }
     world.crash(nodes[2].id());
     for gone in gone {

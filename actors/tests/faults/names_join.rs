@@ -262,7 +262,7 @@ async fn pending_requests_complete_in_the_cluster_that_remains() {
         let slow = joins.names().start(&of_slow.0, of_slow.1.clone(), Bytes::new(), WITHIN);
         let claims = async {
             for n in 0..200 {
-                claim(joins, &holder, &format!("n/{n}")).await.unwrap_or_else(|why| panic!("{n}: {why}"));
+                claim(joins, &holder, &format!("n/{n}")).await.unwrap_or_else(|err| panic!("{n}: {err}"));
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -277,7 +277,7 @@ async fn pending_requests_complete_in_the_cluster_that_remains() {
             }
         };
         let (found, (), (), ()) = tokio::join!(slow, claims, calls, meets);
-        let found = found.unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        let found = found.unwrap_or_else(|err| panic!("seed {seed}: {err}"));
         wait_until_merged(&nodes).await;
         until("both know it", || {
             nodes.iter().all(|node| node.names().lookup(&name("slow")).as_ref() == Some(&found))
@@ -405,7 +405,7 @@ async fn whenever_they_meet_each_name_has_one_holder_in_the_end() {
                         match claim(node, holder, &text).await {
                             Ok(()) => held.push(text),
                             Err(NameFailure::Refused(Refused::AlreadyRegistered { .. })) => {}
-                            Err(why) => panic!("seed {seed}: {text} on {}: {why}", node.id()),
+                            Err(err) => panic!("seed {seed}: {text} on {}: {err}", node.id()),
                         }
                     }
                     let pause = 1 + (seed * 13 + n * 7) % 17;

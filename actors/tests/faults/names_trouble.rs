@@ -190,7 +190,7 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
         match node.names().claim(holder.actor, &name(text), Bytes::new(), WITHIN).await {
             Ok(_) => held.insert(text.clone(), holder.clone()),
             Err(NameFailure::Refused(_)) => held.insert(text.clone(), heir.clone()),
-            Err(why) => panic!("{text}: {why}"),
+            Err(err) => panic!("{text}: {err}"),
         };
     }
     for (text, holder) in &held {

@@ -174,7 +174,7 @@ async fn a_key_is_known_through_any_node_and_across_a_failover() {
     let partition = nodes[0].router().routing_table().locate(name.as_bytes()).unwrap().partition;
     let other = nodes[1].router().call_partition(partition, add(), Bytes::from_static(b"other"), keyed).await;
     assert!(
-        matches!(&other, Err(CallError::Rejected(why)) if why.text.contains("another request")),
+        matches!(&other, Err(CallError::Rejected(reason)) if reason.text.contains("another request")),
         "{other:?}"
     );
     world.crash(nodes[2].id());
@@ -253,7 +253,7 @@ async fn a_kind_in_async_mode_does_not_wait_for_other_replicas() {
     let loose = send(&nodes[0], add_loosely(), &name, soon);
     let (strict, loose) = tokio::join!(strict, loose);
     assert_eq!(loose, Ok(2));
-    assert!(strict.is_err_and(|why| why.maybe_changed()), "what it changed is held by too few");
+    assert!(strict.is_err_and(|err| err.maybe_changed()), "what it changed is held by too few");
 }
 
 #[tokio::test(start_paused = true)]

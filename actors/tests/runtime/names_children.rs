@@ -42,7 +42,7 @@ async fn send_text(node: &Runtime, text: &str, what: &str) -> Reply {
 async fn call_child(node: &Runtime, text: &str) -> (String, u64, u64) {
     let options = CallOptions { within: WITHIN, idempotent: true, ..CallOptions::default() };
     let reply = node.names().call_with(&name(text), MessageId::of("tell"), Bytes::new(), options).await;
-    let reply = reply.unwrap_or_else(|why| panic!("{text}: {why}"));
+    let reply = reply.unwrap_or_else(|err| panic!("{text}: {err}"));
     let reply = String::from_utf8(reply.to_vec()).unwrap();
     let mut parts = reply.split(' ');
     let mut next = || parts.next().unwrap().to_owned();
@@ -364,8 +364,8 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
         let text = format!("c/{n}");
         let started = nodes[n % 4].names().start(&name(&text), own(), Bytes::new(), WITHIN).await;
         if leads(&text) == *nodes[3].id() {
-            let Err(NameFailure::StartFailed(why)) = started else { panic!("{text}: {started:?}") };
-            assert!(why.contains("has no placement named last (none is registered there)"), "{why}");
+            let Err(NameFailure::StartFailed(reason)) = started else { panic!("{text}: {started:?}") };
+            assert!(reason.contains("has no placement named last (none is registered there)"), "{reason}");
             assert!(nodes[n % 4].names().table().claim(&name(&text)).is_none(), "nothing is tracked");
             refused += 1;
         } else {
@@ -382,8 +382,8 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
         // Uses a name whose directory is led by a node with the placement function.
         let text = (0..).map(|n| format!("{text}/{n}")).find(|text| leads(text) != *nodes[3].id()).unwrap();
         let failed = nodes[1].names().start(&name(&text), own(), Bytes::new(), WITHIN).await;
-        let Err(NameFailure::StartFailed(why)) = failed else { panic!("{text}: {failed:?}") };
-        assert!(why.contains(says), "{why}");
+        let Err(NameFailure::StartFailed(reason)) = failed else { panic!("{text}: {failed:?}") };
+        assert!(reason.contains(says), "{reason}");
         assert!(nodes[1].names().table().claim(&name(&text)).is_none(), "nothing is tracked");
     }
     until("nothing else is there", || nodes[0].names().figures().known == ran).await;
@@ -412,8 +412,8 @@ async fn without_a_node_that_takes_children_a_start_is_refused_and_nothing_is_tr
     for placing in PlacementStrategy::BUILT_IN {
         let spec = spec("", Restart::Permanent).placed(Default::default(), placing.clone()).unwrap();
         let failed = nodes[0].names().start(&name("one"), spec, Bytes::new(), WITHIN).await;
-        let Err(NameFailure::StartFailed(why)) = failed else { panic!("{placing}: {failed:?}") };
-        assert!(why.contains("no member with a factory for counting accepts children"), "{placing}: {why}");
+        let Err(NameFailure::StartFailed(reason)) = failed else { panic!("{placing}: {failed:?}") };
+        assert!(reason.contains("no member with a factory for counting accepts children"), "{placing}: {reason}");
         assert!(nodes[0].names().table().claim(&name("one")).is_none());
     }
 }

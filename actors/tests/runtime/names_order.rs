@@ -185,7 +185,7 @@ async fn messages_sent_while_the_holders_node_is_killed_arrive_in_order_and_neve
                 Err(NameFailure::Call(failure)) if failure.maybe_changed() => {
                     assert!(*number < known, "seed {seed}: {number} waited, and {failure}");
                 }
-                Err(why) => assert!(!there.contains(number), "seed {seed}: {number} was told {why}"),
+                Err(err) => assert!(!there.contains(number), "seed {seed}: {number} was told {err}"),
             }
         }
         let mut lost = 0;
@@ -193,7 +193,7 @@ async fn messages_sent_while_the_holders_node_is_killed_arrive_in_order_and_neve
             match result {
                 Ok(()) if *number >= known => assert!(there.contains(number), "seed {seed}: {number} waited"),
                 Ok(()) => lost += u64::from(!there.contains(number)),
-                Err(why) => panic!("seed {seed}: {number}: {why}"),
+                Err(err) => panic!("seed {seed}: {number}: {err}"),
             }
         }
         // Only messages that were in flight when the node died are lost.
@@ -297,6 +297,6 @@ async fn waiting_messages_fail_when_their_node_stops() {
     node.stop().await;
     let result = tokio::time::timeout(Duration::from_secs(1), waits).await.unwrap().unwrap();
     let answered =
-        matches!(&result, Err(NameFailure::Call(PublicCallError::NoPartition(why))) if why.contains("left"));
+        matches!(&result, Err(NameFailure::Call(PublicCallError::NoPartition(reason))) if reason.contains("left"));
     assert!(answered && arrived(&log).is_empty(), "{result:?}");
 }

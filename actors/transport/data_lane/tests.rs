@@ -260,7 +260,7 @@ async fn broken_frames_end_the_lane_with_the_reason() {
         let len = u32::try_from(9 + rest.len()).unwrap();
         [&len.to_le_bytes()[..], &[kind], &7_u64.to_le_bytes(), rest].concat()
     };
-    let broken = |why: &str| DownReason::Broken(why.to_owned());
+    let broken = |reason: &str| DownReason::Broken(reason.to_owned());
     assert_eq!(feed(&frame(9, b"")).await, broken("an unknown kind of frame: 9"));
     assert_eq!(feed(&frame(REQUEST, b"xy")).await, broken("a truncated request"));
     assert_eq!(feed(&frame(FAILURE, b"")).await, broken("an unknown failure"));

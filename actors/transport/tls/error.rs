@@ -40,8 +40,8 @@ pub(super) enum Fault {
     Untrusted(rustls::Error),
     #[error(transparent)]
     Name(NameError),
-    #[error("is not the key of {} ({why})", cert.display())]
-    WrongKey { cert: PathBuf, why: rustls::Error },
+    #[error("is not the key of {} ({reason})", cert.display())]
+    WrongKey { cert: PathBuf, reason: rustls::Error },
 }
 
 impl Fault {

@@ -137,7 +137,7 @@ impl Caller for Client {
             Ok(CallResult::Success(_)) => Err(OrderError::UnexpectedReply),
             Ok(CallResult::Timeout) => Err(OrderError::failed("no reply in time")),
             Ok(CallResult::SenderError) => Err(OrderError::failed("the reply was dropped")),
-            Err(why) => Err(OrderError::failed(why)),
+            Err(err) => Err(OrderError::failed(err)),
         }
     }
 }

@@ -145,7 +145,7 @@ impl Caller for CallingNode {
         match self.node.call(self.key(number), sent).await {
             Ok(echo) if echo == sent => Ok(()),
             Ok(_) => Err(OrderError::UnexpectedReply),
-            Err(why) => Err(why.into()),
+            Err(err) => Err(err.into()),
         }
     }
 }

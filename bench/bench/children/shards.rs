@@ -82,7 +82,7 @@ async fn wait_for_reply(node: &Node, index: u32, former_node: &str) -> Result<()
             Ok(_) => {
                 return Err(OrderError::Failed(format!("shard {index} still replies from {former_node}")));
             }
-            Err(why) => return Err(why.into()),
+            Err(err) => return Err(err.into()),
         }
     }
 }

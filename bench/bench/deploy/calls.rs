@@ -51,9 +51,9 @@ pub(super) async fn run(
 impl Calls {
     fn record(&mut self, begun: Instant, reply: tumen::Result<()>) {
         self.slowest_ms = self.slowest_ms.max(millis(begun.elapsed()));
-        if let Err(why) = reply {
+        if let Err(err) = reply {
             self.failed += 1;
-            self.first_error.get_or_insert_with(|| why.to_string());
+            self.first_error.get_or_insert_with(|| err.to_string());
         }
     }
 }

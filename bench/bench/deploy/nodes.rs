@@ -166,14 +166,14 @@ async fn start_node(role: Role, to: Option<String>) -> Result<Node, OrderError> 
 
 async fn start_child(node: Node, number: u64, is_pooled: bool) -> Result<(), OrderError> {
     let begun = Instant::now();
-    while let Err(why) = node.spawn_child::<Tenant>(name(number), is_pooled).await {
+    while let Err(err) = node.spawn_child::<Tenant>(name(number), is_pooled).await {
         // On a busy machine a start may succeed after its deadline.
         sleep(RETRY_AFTER).await;
         if node.lookup(name(number)).is_some() {
             break;
         }
         if begun.elapsed() > READY_WITHIN {
-            return Err(why.into());
+            return Err(err.into());
         }
     }
     Ok(())

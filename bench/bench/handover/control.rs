@@ -221,7 +221,7 @@ async fn found_cluster(size: Size) -> Result<Node, OrderError> {
         node.call(key, put)
             .await
             .map(drop)
-            .map_err(|why| OrderError::Failed(format!("cannot write {key}: {why}")))
+            .map_err(|err| OrderError::Failed(format!("cannot write {key}: {err}")))
     };
     for_each_number(&(node.clone(), keys), 0..count, FILLERS, put).await?;
     Ok(node)

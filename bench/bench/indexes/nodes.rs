@@ -72,9 +72,9 @@ pub(in crate::bench) async fn answer(node: &Node, order: Order) -> Result<(), Or
 
 async fn await_build(node: &Node) -> Result<(), OrderError> {
     let begun = Instant::now();
-    while let Some(why) = node.admin().indexes().await.into_iter().find_map(|index| index.reason) {
+    while let Some(reason) = node.admin().indexes().await.into_iter().find_map(|index| index.reason) {
         if begun.elapsed() > BUILD_WITHIN {
-            return Err(OrderError::Failed(why));
+            return Err(OrderError::Failed(reason));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -95,7 +95,7 @@ impl Client {
             Err(_) => self
                 .node
                 .not_ready()
-                .map_or(Ok(()), |why| Err(OrderError::Failed(format!("not ready after {WITHIN:?}: {why}")))),
+                .map_or(Ok(()), |reason| Err(OrderError::Failed(format!("not ready after {WITHIN:?}: {reason}")))),
         }
     }
 
@@ -104,7 +104,7 @@ impl Client {
             self.node.runtime().names().claim(self.address.actor, &name(number), Bytes::new(), WITHIN).await;
         claimed
             .map(drop)
-            .map_err(|why| OrderError::Failed(format!("cannot register {}: {why}", name(number))))
+            .map_err(|err| OrderError::Failed(format!("cannot register {}: {err}", name(number))))
     }
 
     async fn start(&self, number: u64) -> Result<(), OrderError> {
@@ -214,7 +214,7 @@ impl Client {
                         "child {number} still replies from its former node"
                     )));
                 }
-                Err(why) => return Err(why),
+                Err(err) => return Err(err),
             }
         }
     }

@@ -90,13 +90,13 @@ pub(super) enum AddressError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CliError {
     /// The client could not connect to the node.
-    #[error("cannot reach {url}: {why}; choose another node with --http or TUMEN_HTTP")]
-    Unreachable { url: String, why: String },
+    #[error("cannot reach {url}: {reason}; choose another node with --http or TUMEN_HTTP")]
+    Unreachable { url: String, reason: String },
     /// The request was sent, but no complete response arrived.
-    #[error("no complete response from {url}: {why}{}", if *order { "; it is unknown whether anything was changed, so check before you retry" } else { "" })]
+    #[error("no complete response from {url}: {reason}{}", if *order { "; it is unknown whether anything was changed, so check before you retry" } else { "" })]
     NoResponse {
         url: String,
-        why: String,
+        reason: String,
         /// The request would have changed something.
         order: bool,
     },
@@ -104,17 +104,17 @@ pub(crate) enum CliError {
     #[error("{0}")]
     Rejected(shapes::Error),
     /// The response does not come from a node of this version.
-    #[error("unexpected response from {url}, which may run another version or another program: {why}")]
-    Unexpected { url: String, why: String },
+    #[error("unexpected response from {url}, which may run another version or another program: {reason}")]
+    Unexpected { url: String, reason: String },
     /// The token file could not be read.
-    #[error("--http-token-file {} {why}", path.display())]
-    Token { path: PathBuf, why: text::TextError },
+    #[error("--http-token-file {} {reason}", path.display())]
+    Token { path: PathBuf, reason: text::TextError },
     /// No encrypted connection was established.
     #[error("{0}; nothing was sent")]
     Tls(String),
     /// A file could not be read or written.
-    #[error("{}: {why}", path.display())]
-    File { path: PathBuf, why: String },
+    #[error("{}: {reason}", path.display())]
+    File { path: PathBuf, reason: String },
     /// A command for a zone found no node, so nothing was sent.
     #[error("no running member is in the zone {0:?}; nothing was changed; `tumen nodes` lists the zones")]
     EmptyZone(String),
@@ -136,7 +136,7 @@ impl CliError {
     /// Marks the failure as partial: an earlier request of the same command has already changed something.
     pub(super) fn after_partial_change(self) -> Self {
         match self {
-            Self::Rejected(why) => Self::Rejected(shapes::Error { changed: Some(true), ..why }),
+            Self::Rejected(reason) => Self::Rejected(shapes::Error { changed: Some(true), ..reason }),
             other => other,
         }
     }
@@ -201,7 +201,7 @@ impl Client {
     pub(super) fn new(args: &CommonArgs) -> Result<Self, CliError> {
         let authorities = match &args.tls_ca_file {
             _ if args.http.starts_with("http://") => Ok(Vec::new()),
-            Some(path) => tls::read_certificates(path).map_err(|why| why.to_string()),
+            Some(path) => tls::read_certificates(path).map_err(|err| err.to_string()),
             None => {
                 Err("https needs the authority's certificate; set --tls-ca-file or TUMEN_TLS_CA_FILE"
                     .to_owned())
@@ -327,7 +327,7 @@ impl Client {
         if let Some(key) = idempotency_key {
             request = request.header("idempotency-key", key);
         }
-        let response = request.send(json).map_err(|why| self.connection_error(&why, true))?;
+        let response = request.send(json).map_err(|err| self.connection_error(&err, true))?;
         self.text(&mut self.check_status(response, true)?, true)
     }
 
@@ -336,21 +336,21 @@ impl Client {
         let request =
             if method == "PUT" { self.agent.put(self.url(path)) } else { self.agent.post(self.url(path)) };
         let request = self.prepare(request.header("accept", "application/json"));
-        let response = request.send_empty().map_err(|why| self.connection_error(&why, true))?;
+        let response = request.send_empty().map_err(|err| self.connection_error(&err, true))?;
         self.check_status(response, true).map(drop)
     }
 
     /// Sends a PUT request with a JSON body, and ignores the body of the response.
     pub(super) fn put_order(&self, path: &str, body: &impl Serialize) -> Result<(), CliError> {
         let request = self.prepare(self.agent.put(self.url(path)).header("accept", "application/json"));
-        let response = request.send_json(body).map_err(|why| self.connection_error(&why, true))?;
+        let response = request.send_json(body).map_err(|err| self.connection_error(&err, true))?;
         self.check_status(response, true).map(drop)
     }
 
     /// Sends a DELETE request and ignores the body of the response.
     pub(super) fn delete(&self, path: &str) -> Result<(), CliError> {
         let request = self.prepare(self.agent.delete(self.url(path)).header("accept", "application/json"));
-        let response = request.call().map_err(|why| self.connection_error(&why, true))?;
+        let response = request.call().map_err(|err| self.connection_error(&err, true))?;
         self.check_status(response, true).map(drop)
     }
 
@@ -392,11 +392,11 @@ impl Client {
             .timeout_per_read(Some(STREAM_SILENCE))
             .build()
             .call();
-        let response = response.map_err(|why| self.connection_error(&why, false))?;
+        let response = response.map_err(|reason| self.connection_error(&reason, false))?;
         let response = self.check_status(response, false)?;
         let body = response.into_body().into_with_config().limit(u64::MAX).reader();
         let url = self.base.clone();
-        let on_error = move |why: String| CliError::NoResponse { url: url.clone(), why, order: false };
+        let on_error = move |reason: String| CliError::NoResponse { url: url.clone(), reason, order: false };
         Ok(Box::new(EventData { lines: BufReader::new(body), on_error }))
     }
 
@@ -405,7 +405,7 @@ impl Client {
         let request = self.with_token(self.agent.get(self.url(path)));
         let silence = self.timeout.max(STREAM_SILENCE);
         let response = request.config().timeout_recv_response(Some(silence)).timeout_per_read(Some(silence));
-        let response = response.build().call().map_err(|why| self.connection_error(&why, false))?;
+        let response = response.build().call().map_err(|err| self.connection_error(&err, false))?;
         let response = self.check_status(response, false)?;
         Ok(response.into_body().into_with_config().limit(u64::MAX).reader())
     }
@@ -436,7 +436,7 @@ impl Client {
         let (ParsedResponse { raw, caveat, .. }, status) = self.read_response(response, order)?;
         match serde_json::from_str(&raw) {
             Ok(value) => Ok(ParsedResponse { raw, value, caveat }),
-            Err(why) => Err(self.unexpected(format!("{status} {why}"))),
+            Err(err) => Err(self.unexpected(format!("{status} {err}"))),
         }
     }
 
@@ -446,7 +446,7 @@ impl Client {
         response: Result<Response<ureq::Body>, ureq::Error>,
         order: bool,
     ) -> Result<(ParsedResponse<()>, StatusCode), CliError> {
-        let response = response.map_err(|why| self.connection_error(&why, order))?;
+        let response = response.map_err(|err| self.connection_error(&err, order))?;
         let mut response = self.check_status(response, order)?;
         let raw = self.text(&mut response, order)?;
         Ok((ParsedResponse { raw, value: (), caveat: caveat(&response) }, response.status()))
@@ -478,7 +478,7 @@ impl Client {
             // A proxy may have passed the request on before it gave up.
             Err(_) if order && status.is_server_error() => Err(CliError::NoResponse {
                 url: self.base.clone(),
-                why: format!("{status} without an error message"),
+                reason: format!("{status} without an error message"),
                 order,
             }),
             Err(_) => Err(self.unexpected(format!("{status} without an error message"))),
@@ -487,13 +487,13 @@ impl Client {
 
     fn text(&self, response: &mut Response<ureq::Body>, order: bool) -> Result<String, CliError> {
         let body = response.body_mut().with_config().limit(RESPONSE_LEN_MAX).read_to_string();
-        body.map_err(|why| self.connection_error(&why, order))
+        body.map_err(|err| self.connection_error(&err, order))
     }
 
-    fn connection_error(&self, why: &ureq::Error, order: bool) -> CliError {
+    fn connection_error(&self, reason: &ureq::Error, order: bool) -> CliError {
         let url = self.base.clone();
-        let unreachable = |why: &str| CliError::Unreachable { url: url.clone(), why: why.to_owned() };
-        match why {
+        let unreachable = |reason: &str| CliError::Unreachable { url: url.clone(), reason: reason.to_owned() };
+        match reason {
             ureq::Error::Io(io) if io.kind() == io::ErrorKind::ConnectionRefused => {
                 unreachable("connection refused, no process listens on this port")
             }
@@ -514,16 +514,16 @@ impl Client {
                 unreachable("there is no route to this host")
             }
             ureq::Error::Timeout(_) => {
-                let why = format!("timeout after {}", self.timeout.show());
-                CliError::NoResponse { url, why, order }
+                let reason = format!("timeout after {}", self.timeout.show());
+                CliError::NoResponse { url, reason, order }
             }
-            ureq::Error::Io(io) => CliError::NoResponse { url, why: io.to_string(), order },
+            ureq::Error::Io(io) => CliError::NoResponse { url, reason: io.to_string(), order },
             other => self.unexpected(other.to_string()),
         }
     }
 
-    pub(super) fn unexpected(&self, why: String) -> CliError {
-        CliError::Unexpected { url: self.base.clone(), why }
+    pub(super) fn unexpected(&self, reason: String) -> CliError {
+        CliError::Unexpected { url: self.base.clone(), reason }
     }
 }
 
@@ -531,8 +531,8 @@ impl Client {
 fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
     let text = match &args.http_token_file {
         Some(path) => {
-            let why = |why| CliError::Token { path: path.clone(), why };
-            Some(text::read_file(path).map_err(why)?)
+            let reason = |reason| CliError::Token { path: path.clone(), reason };
+            Some(text::read_file(path).map_err(reason)?)
         }
         None => std::env::var("TUMEN_HTTP_TOKEN").ok().filter(|token| !token.is_empty()),
     };
@@ -562,7 +562,7 @@ impl<R: io::Read, F: Fn(String) -> CliError> Iterator for EventData<R, F> {
                     )));
                 }
                 Ok(_) => {}
-                Err(why) => return Some(Err((self.on_error)(why.to_string()))),
+                Err(err) => return Some(Err((self.on_error)(err.to_string()))),
             }
 
             let line = String::from_utf8_lossy(&line);
@@ -656,16 +656,16 @@ mod tests {
     #[test]
     fn events_are_read_as_they_are_sent() {
         let sent = ": hello\n\nevent: a\ndata: 1\n\ndata: 2\r\ndata:3\r\nid: 7\r\n\r\n\n\n:\ndata: left out";
-        let on_error = |why: String| CliError::NoResponse { url: String::new(), why, order: false };
+        let on_error = |reason: String| CliError::NoResponse { url: String::new(), reason, order: false };
         let data = EventData { lines: BufReader::new(sent.as_bytes()), on_error };
         let got: Vec<_> = data
             .map(|one| {
-                one.map(|it| format!("{:?} {} {}", it.id, it.name, it.data)).map_err(|why| why.to_string())
+                one.map(|it| format!("{:?} {} {}", it.id, it.name, it.data)).map_err(|reason| reason.to_string())
             })
             .take(3)
             .collect();
         assert_eq!(got[..2], [Ok("None a 1".to_owned()), Ok("Some(\"7\")  2\n3".to_owned())]);
-        assert!(got[2].as_ref().is_err_and(|why| why.contains("truncated")));
+        assert!(got[2].as_ref().is_err_and(|reason| reason.contains("truncated")));
         let endless = EventData { lines: BufReader::new(io::repeat(b'x')), on_error };
         assert!(endless.take(1).all(|one| one.is_err()));
     }

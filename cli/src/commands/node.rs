@@ -36,9 +36,9 @@ impl NodeArgs {
     /// Applies the flags that take effect before the configuration is read.
     pub(super) fn apply_early_flags(self) -> Self {
         if self.end_with_stdin
-            && let Err(why) = child_process::end_with_stdin()
+            && let Err(err) = child_process::end_with_stdin()
         {
-            print_error(&format!("this process will not end with the process that started it: {why}"));
+            print_error(&format!("this process will not end with the process that started it: {err}"));
         }
         self
     }
@@ -70,15 +70,15 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
     let receivers = Signals::new().and_then(|signals| Ok((signals, Signals::new()?)));
     let (signals, while_starting) = match receivers {
         Ok(receivers) => receivers,
-        Err(why) => {
-            print_error(&why);
+        Err(err) => {
+            print_error(&err);
             return ExitCode::FAILURE;
         }
     };
 
     // Log lines go to stderr. stdout is reserved for the line that reports that the node is ready.
-    if let Err(why) = logs::init(config.log, &config.log_filter) {
-        print_error(&why);
+    if let Err(err) = logs::init(config.log, &config.log_filter) {
+        print_error(&err);
     }
     for warning in config.warnings() {
         tracing::warn!("{warning}");

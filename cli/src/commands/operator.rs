@@ -254,8 +254,8 @@ impl OperatorCommand {
     pub(super) fn run(&self) -> Result<ExitCode, CliError> {
         match self.execute() {
             // The usual exit code for a failure would be an answer: the cluster is degraded, or needs the nodes.
-            Err(why) if matches!(self, Self::Health(_) | Self::OkToStop(_)) => {
-                print_error(&why);
+            Err(err) if matches!(self, Self::Health(_) | Self::OkToStop(_)) => {
+                print_error(&err);
                 Ok(cluster_health::UNKNOWN.into())
             }
             done => done,

@@ -54,7 +54,7 @@ pub(super) fn table<const N: usize>(
 /// Treats a closed stdout as success, because a reader such as `head` may stop early.
 pub(super) fn ignore_broken_pipe(result: Result<ExitCode, CliError>) -> Result<ExitCode, CliError> {
     match result {
-        Err(CliError::Output(why)) if why.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+        Err(CliError::Output(reason)) if reason.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
         done => done,
     }
 }

@@ -59,7 +59,7 @@ impl ClusterSetting {
     /// # Errors
     /// The setting is unknown or cannot be changed, or the value is invalid for it.
     pub fn parse(name: &str, value: &str) -> Result<Self, InvalidSetting> {
-        let wrong = |why: String| InvalidSetting::Value { setting: name.into(), value: value.into(), why };
+        let wrong = |reason: String| InvalidSetting::Value { setting: name.into(), value: value.into(), why: reason };
         let setting = match name {
             "mode" => Self::Mode(value.parse().map_err(wrong)?),
             "replication" => {
@@ -79,8 +79,8 @@ impl ClusterSetting {
     pub fn validate(&self) -> Result<(), InvalidSetting> {
         match self {
             Self::Replication(replicas) if !(1..=REPLICATION_MAX).contains(replicas) => {
-                let why = format!("expected 1 to {REPLICATION_MAX} replicas");
-                Err(InvalidSetting::Value { setting: self.name().into(), value: self.value(), why })
+                let reason = format!("expected 1 to {REPLICATION_MAX} replicas");
+                Err(InvalidSetting::Value { setting: self.name().into(), value: self.value(), why: reason })
             }
             Self::Mode(_) | Self::Replication(_) | Self::Strategy(_) => Ok(()),
         }

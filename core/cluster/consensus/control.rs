@@ -210,8 +210,8 @@ impl ControlState {
         if let Some(existing) = &self.founding {
             return CommandOutcome::AlreadyFounded { id: existing.id };
         }
-        if let Err(why) = founding.validate() {
-            return CommandOutcome::Invalid(why);
+        if let Err(err) = founding.validate() {
+            return CommandOutcome::Invalid(err);
         }
         self.founding = Some(founding.clone());
         CommandOutcome::Founded
@@ -244,7 +244,7 @@ impl ControlState {
                 self.snapshot = Some(Arc::new(snapshot));
                 CommandOutcome::Published { version }
             }
-            Err(why) => CommandOutcome::Invalid(why),
+            Err(err) => CommandOutcome::Invalid(err),
         }
     }
 

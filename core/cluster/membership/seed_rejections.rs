@@ -93,8 +93,8 @@ mod tests {
         assert_eq!(refusals.hopeless_reason(at(30)), None, "the other seed may be on its way");
         refusals.handle_refused(at(30), "b:1", &PeerRejection::Cookie);
         assert_eq!(refusals.hopeless_reason(at(39)), None);
-        let why = refusals.hopeless_reason(at(40)).unwrap();
-        assert!(why.contains("a:1: wrong cookie") && why.contains("b:1: wrong cookie"), "{why}");
+        let reason = refusals.hopeless_reason(at(40)).unwrap();
+        assert!(reason.contains("a:1: wrong cookie") && reason.contains("b:1: wrong cookie"), "{reason}");
     }
 
     #[test]

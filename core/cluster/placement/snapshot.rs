@@ -389,7 +389,7 @@ impl Snapshot {
     /// A partition's epoch must increase by one if its primary is another node or another boot, and may
     /// increase by one if the primary is unchanged.
     pub fn validate_after(&self, previous: &Self) -> Result<(), Invalid> {
-        let refuse = |why: String| Err(Invalid::Follows(why));
+        let refuse = |reason: String| Err(Invalid::Follows(reason));
         if (self.cluster, self.generation) != (previous.cluster, previous.generation) {
             return refuse("another cluster or generation".into());
         }

@@ -92,7 +92,7 @@ pub fn parse(value: &str) -> Result<Option<u32>, InvalidSetting> {
 pub fn validate(snapshot: &Snapshot, replicas: u32) -> Result<(), InvalidSetting> {
     let replication = snapshot.users().spec.replication;
     let majority = majority_of(replication);
-    let why = if !(1..=majority).contains(&replicas) {
+    let reason = if !(1..=majority).contains(&replicas) {
         format!(
             "expected 1 to {majority}, because a write waits for a majority of the {replication} replicas"
         )
@@ -101,7 +101,7 @@ pub fn validate(snapshot: &Snapshot, replicas: u32) -> Result<(), InvalidSetting
     } else {
         return Ok(());
     };
-    Err(invalid(&replicas.to_string(), why))
+    Err(invalid(&replicas.to_string(), reason))
 }
 
 /// The reserved key of the setting.
@@ -125,6 +125,6 @@ const fn majority_of(replicas: u32) -> u32 {
     replicas / 2 + 1
 }
 
-fn invalid(value: &str, why: String) -> InvalidSetting {
-    InvalidSetting::Value { setting: SETTING.to_owned(), value: value.to_owned(), why }
+fn invalid(value: &str, reason: String) -> InvalidSetting {
+    InvalidSetting::Value { setting: SETTING.to_owned(), value: value.to_owned(), why: reason }
 }

@@ -461,18 +461,18 @@ impl Relays {
         actions
     }
 
-    fn end_all(&mut self, now: MonotonicTime, mut why: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Action> {
+    fn end_all(&mut self, now: MonotonicTime, mut reason: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Action> {
         let ended: Vec<(NodeName, End)> = self
             .sessions
             .iter_mut()
-            .filter_map(|(node, it)| why(it).map(|end| (node.clone(), end)))
+            .filter_map(|(node, it)| reason(it).map(|end| (node.clone(), end)))
             .collect();
         ended.iter().flat_map(|(node, end)| self.end(now, node, *end)).collect()
     }
 
-    fn end(&mut self, now: MonotonicTime, node: &NodeName, why: End) -> Vec<Action> {
+    fn end(&mut self, now: MonotonicTime, node: &NodeName, reason: End) -> Vec<Action> {
         let Some(Relayed { route, .. }) = self.sessions.remove(node) else { return Vec::new() };
-        self.begin_search(now, node, why != End::Disconnected);
-        vec![route.send(Content::Close), Action::Down(route, why)]
+        self.begin_search(now, node, reason != End::Disconnected);
+        vec![route.send(Content::Close), Action::Down(route, reason)]
     }
 }

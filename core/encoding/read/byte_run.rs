@@ -77,7 +77,7 @@ impl<'de> SeqAccess<'de> for ByteRun<'_, 'de> {
 
         match value {
             Ok(value) => Ok(Some(value)),
-            Err(why) => Err(why.in_element(self.len - self.left.len() - 1)),
+            Err(err) => Err(err.in_element(self.len - self.left.len() - 1)),
         }
     }
 

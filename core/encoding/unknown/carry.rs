@@ -91,9 +91,9 @@ impl<'a> Carrier<'a> {
         self.added.push(Arc::clone(changed));
     }
 
-    pub(super) fn note_doubt(&mut self, why: &str) {
+    pub(super) fn note_doubt(&mut self, reason: &str) {
         let path = self.path.iter().rev();
-        self.doubt.get_or_insert_with(|| path.fold(Error::new(why), |why, name| why.in_field(name)));
+        self.doubt.get_or_insert_with(|| path.fold(Error::new(reason), |reason, name| reason.in_field(name)));
     }
 
     /// Returns the values that are new in their places, unless the change is ambiguous.

@@ -127,7 +127,7 @@ impl KeptData {
             let doubt = self.annotate(&tree, types)?;
             Ok((encode_checked(&tree, state.clone(), types.state)?, tree.holds_kept(), doubt))
         });
-        let (state, has_unknown, doubt) = merged.unwrap_or_else(|why| (state, false, Some(why)));
+        let (state, has_unknown, doubt) = merged.unwrap_or_else(|err| (state, false, Some(err)));
         *self = Self::new(state.len(), has_unknown.then_some(&state[..]));
         (state, doubt)
     }

@@ -152,7 +152,7 @@ impl Comparison<'_> {
         let read = |bytes: &[u8]| Ok::<_, Error>(parse(&(self.rewrite)(bytes)?)?.unordered);
         let edited = self.stored.encode_edited(&|value| std::ptr::eq(value, place).then(&replacement));
         let meaning = match read(&edited) {
-            Err(why) => Meaning::Known(why.duplicate()),
+            Err(err) => Meaning::Known(err.duplicate()),
             Ok(found) if found == self.known.unordered => Meaning::Unknown,
             // A default such as the present time differs at each reading, so the difference proves nothing.
             Ok(_) if read(&self.stored.encode()).ok() != Some(self.known.unordered) => Meaning::Unknown,

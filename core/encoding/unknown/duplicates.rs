@@ -25,8 +25,8 @@ pub fn resolve_duplicates(stored: &[u8], rewrite: Rewrite) -> Option<Vec<u8>> {
     [true, false].into_iter().find_map(|keeps_other| {
         let mut bytes = stored.to_vec();
         for _ in 0..FIELDS_MAX {
-            let Err(why) = rewrite(&bytes) else { return Some(bytes) };
-            bytes = resolve(&parse(&bytes).ok()?, why.duplicate()?, rewrite, keeps_other)?;
+            let Err(err) = rewrite(&bytes) else { return Some(bytes) };
+            bytes = resolve(&parse(&bytes).ok()?, err.duplicate()?, rewrite, keeps_other)?;
         }
         None
     })
@@ -85,7 +85,7 @@ fn find<'a>(root: &'a Arc<Value>, name: &'a str, rewrite: Rewrite) -> Option<Dup
             let without = |one: &Arc<Value>, two: &Arc<Value>| {
                 vec![Arc::clone(if one.field_name() == name { one } else { two })]
             };
-            rewrite(&in_shapes(shapes).encode(root, without)).err().map(|why| why.duplicate())
+            rewrite(&in_shapes(shapes).encode(root, without)).err().map(|reason| reason.duplicate())
         };
         if error_without(shapes.clone()).is_some_and(|again| again.is_none_or(|again| again == name)) {
             return None;

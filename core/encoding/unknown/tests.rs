@@ -139,7 +139,7 @@ fn a_value_takes_its_unknown_data_to_another_place() {
 
 #[test]
 fn an_ambiguous_change_is_refused() {
-    let unclear = |why: Error| assert!(why.to_string().contains("unclear"), "{why}");
+    let unclear = |err: Error| assert!(err.to_string().contains("unclear"), "{err}");
     unclear(
         changed_by(&vec![refunded(1), refunded(2)], |old: &mut Vec<OldStatus>| old.truncate(1)).unwrap_err(),
     );
@@ -391,8 +391,8 @@ fn a_primary_adds_unknown_data_to_a_change_that_replaces_it_or_refuses_the_chang
         );
         replica.apply(&logged);
     }
-    let why = primary.commit(&Change::Put(9, primary.0[&1].clone())).unwrap_err();
-    assert!(why.to_string().contains("`other` variant"), "{why}");
+    let reason = primary.commit(&Change::Put(9, primary.0[&1].clone())).unwrap_err();
+    assert!(reason.to_string().contains("`other` variant"), "{reason}");
 
     let new = decode(&encode(&order(1, "", Status::Open)).unwrap()).unwrap();
     for change in [Change::Remove(1), Change::Put(1, new)] {

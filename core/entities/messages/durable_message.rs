@@ -157,8 +157,8 @@ impl<'a> DurableMessage<'a> {
     }
 
     /// The message that returns this one to its sender. `None` if it has no sender, or was already returned once.
-    pub fn returned(&self, now: UnixMillis, why: &'a str) -> Option<Self> {
-        let rejection = if why.is_empty() { "rejected" } else { why };
+    pub fn returned(&self, now: UnixMillis, reason: &'a str) -> Option<Self> {
+        let rejection = if reason.is_empty() { "rejected" } else { reason };
         let can_return = !self.from.is_empty() && !self.is_returned();
         can_return.then_some(Self { to: self.from, from: self.to, since: now, rejection, ..*self })
     }

@@ -147,7 +147,7 @@ impl Inboxes {
         now: MonotonicTime,
         id: &str,
         number: Number,
-        why: String,
+        reason: String,
         lacks_room: bool,
         own_pause: impl FnOnce(u32) -> Option<Duration>,
     ) -> Option<&Failure> {
@@ -165,7 +165,7 @@ impl Inboxes {
             failure.since = now;
         }
         failure.count = failure.count.saturating_add(1);
-        failure.why = why;
+        failure.why = reason;
         failure.lacks_room = lacks_room;
 
         let until = now + own_pause(failure.count).unwrap_or_else(|| PAUSE.after(failure.count));

@@ -157,9 +157,9 @@ proptest! {
     }
 
     #[test]
-    fn a_letter_reads_back_and_no_part_of_one_panics(key in ".{1,20}", why in ".{0,20}", body: Vec<u8>, cut: usize) {
+    fn a_letter_reads_back_and_no_part_of_one_panics(key in ".{1,20}", reason in ".{0,20}", body: Vec<u8>, cut: usize) {
         let to = format!("b/{key}");
-        let letter = DurableMessage { rejection: &why, cause: &why, ..letter(&to, &body) };
+        let letter = DurableMessage { rejection: &reason, cause: &reason, ..letter(&to, &body) };
         let bytes = letter.encode();
         prop_assert_eq!(DurableMessage::decode(&bytes), Some(letter));
         let end = cut % bytes.len();

@@ -131,7 +131,7 @@ pub enum Action {
         /// The child's name.
         name: Name,
         /// Fault of its placement.
-        why: PlacementError,
+        reason: PlacementError,
     },
 }
 

@@ -46,12 +46,12 @@ pub enum PlacementError {
         known: Vec<PlacementName>,
     },
     /// The placement panicked.
-    #[error("placement {name} panicked: {why}")]
+    #[error("placement {name} panicked: {reason}")]
     Panicked {
         /// Its name.
         name: PlacementName,
         /// The panic message.
-        why: String,
+        reason: String,
     },
     /// The placement returned an index outside of the candidates.
     #[error("placement {name} returned index {at}, but there are only {count} candidates")]
@@ -109,7 +109,7 @@ impl PlacementRegistry {
         };
         let selected = catch_unwind(AssertUnwindSafe(|| own.pick_by_traits(request, traits)));
         let selected = selected
-            .map_err(|panic| PlacementError::Panicked { name: name.clone(), why: panic_message(&*panic) })?;
+            .map_err(|panic| PlacementError::Panicked { name: name.clone(), reason: panic_message(&*panic) })?;
         let count = request.candidates.len();
         match selected {
             Some(at) if at >= count => Err(PlacementError::OutOfRange { name: name.clone(), at, count }),
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(pick("far"), Err(PlacementError::OutOfRange { name: named("far"), at: 2, count: 2 }));
         assert_eq!(
             pick("wild"),
-            Err(PlacementError::Panicked { name: named("wild"), why: "told to by child".into() })
+            Err(PlacementError::Panicked { name: named("wild"), reason: "told to by child".into() })
         );
         let unknown = pick("near-data").unwrap_err().to_string();
         assert!(

@@ -130,7 +130,8 @@ pub enum NodeReport {
         #[serde(rename = "number")]
         claim_number: FencingToken,
         /// Reason of the failure.
-        why: ChildStartError,
+        #[serde(rename = "why")]
+        reason: ChildStartError,
     },
     /// The child no longer runs, and never will under this fencing token.
     Ended {
@@ -181,7 +182,8 @@ pub enum NodeReport {
         #[serde(rename = "number")]
         claim_number: FencingToken,
         /// Text of the failure.
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
         /// State that the instance received and has not used.
         handed: Bytes,
     },
@@ -438,7 +440,7 @@ impl RunningChildren {
             };
         }
         if self.instances.len() >= INSTANCES_MAX {
-            return send(NodeReport::NotStarted { name, claim_number, why: ChildStartError::Full });
+            return send(NodeReport::NotStarted { name, claim_number, reason: ChildStartError::Full });
         }
         let state = State::Starting { stop: None };
         self.instances.insert(id, Instance { name: name.clone(), restart: spec.restart, state });
@@ -462,9 +464,9 @@ impl RunningChildren {
     }
 
     /// An instance could not be started.
-    pub fn handle_not_started(&mut self, id: InstanceId, why: ChildStartError) -> Vec<Action> {
+    pub fn handle_not_started(&mut self, id: InstanceId, reason: ChildStartError) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else { return Vec::new() };
-        let report = NodeReport::NotStarted { name: instance.name.clone(), claim_number: id.number, why };
+        let report = NodeReport::NotStarted { name: instance.name.clone(), claim_number: id.number, reason };
         self.end(id, report)
     }
 
@@ -491,11 +493,11 @@ impl RunningChildren {
     }
 
     /// An instance has exited because tumen rejected one of its requests.
-    pub fn handle_refused(&mut self, id: InstanceId, why: String, handed: Bytes) -> Vec<Action> {
+    pub fn handle_refused(&mut self, id: InstanceId, reason: String, handed: Bytes) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else {
-            return self.handle_ended(id, Exit::Failed(why), None);
+            return self.handle_ended(id, Exit::Failed(reason), None);
         };
-        let report = NodeReport::Refused { name: instance.name.clone(), claim_number: id.number, why, handed };
+        let report = NodeReport::Refused { name: instance.name.clone(), claim_number: id.number, reason, handed };
         self.end(id, report)
     }
 

@@ -165,7 +165,7 @@ impl Phase {
     pub fn into_failure(self) -> Option<String> {
         match self {
             Self::Held => Some(Blameless::SiblingFailed.to_string()),
-            Self::Failing(why) => Some(why),
+            Self::Failing(reason) => Some(reason),
             Self::Active | Self::Failed | Self::GivenUp | Self::Escalated(_) => None,
         }
     }

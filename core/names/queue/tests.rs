@@ -202,8 +202,8 @@ proptest! {
                 }
                 Event::Returned { at } if !in_flight.is_empty() => {
                     let (pass, item) = in_flight.remove(at % in_flight.len());
-                    if let Err((message, why)) = queue.requeue(pass, message(item)) {
-                        prop_assert_eq!(why, EnqueueError::Overtaken);
+                    if let Err((message, reason)) = queue.requeue(pass, message(item)) {
+                        prop_assert_eq!(reason, EnqueueError::Overtaken);
                         failed.insert(message.item);
                     }
                 }

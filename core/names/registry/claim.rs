@@ -205,12 +205,12 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Normal => f.write_str("normal"),
-            Self::Crashed(why) if self.blameless().is_some() => f.write_str(why),
-            Self::Crashed(why) => write!(f, "crashed: {why}"),
+            Self::Crashed(reason) if self.blameless().is_some() => f.write_str(reason),
+            Self::Crashed(reason) => write!(f, "crashed: {reason}"),
             Self::NodeDown => f.write_str("node down"),
             Self::Moved => f.write_str("moved"),
-            Self::StartFailed(why) => write!(f, "not started: {why}"),
-            Self::GivenUp(why) => write!(f, "given up: {why}"),
+            Self::StartFailed(reason) => write!(f, "not started: {reason}"),
+            Self::GivenUp(reason) => write!(f, "given up: {reason}"),
             Self::Ignored => f.write_str("its factory decided that it should not run"),
             Self::Dropped => f.write_str("its cluster joined another one of the same name"),
             Self::Conflict(Some(holder)) => {

@@ -145,8 +145,8 @@ impl<'a> ErasableReply<'a> {
         let start = row.value().len() - value.len();
         let is_rejection = match read_reply(&mut value).ok()? {
             Ok(reply) if reply.len() > 1 => false,
-            Err(CallError::WorkerFailed(why)) if why.cause != Cause::ReplyErased => false,
-            Err(CallError::Rejected(why)) if why.cause != Cause::ReplyErased => !why.maybe_changed,
+            Err(CallError::WorkerFailed(reason)) if reason.cause != Cause::ReplyErased => false,
+            Err(CallError::Rejected(reason)) if reason.cause != Cause::ReplyErased => !reason.maybe_changed,
             _ => return None,
         };
         Some(Self { row, start, is_rejection, owner, at, is_of_deletion: !value.is_empty() })
@@ -154,8 +154,8 @@ impl<'a> ErasableReply<'a> {
 
     /// Returns the row with an error in place of the reply. It expires at the same time.
     pub fn erase(&self) -> Row {
-        let why = Failure::new(Cause::ReplyErased, REPLY_ERASED);
-        let error = if self.is_rejection { CallError::Rejected(why) } else { CallError::WorkerFailed(why) };
+        let reason = Failure::new(Cause::ReplyErased, REPLY_ERASED);
+        let error = if self.is_rejection { CallError::Rejected(reason) } else { CallError::WorkerFailed(reason) };
         let mut reply = BytesMut::new();
         put_reply(&mut reply, &Err(error));
         Row::put(self.row.key(), &[&self.row.value()[..self.start], &reply[..]])

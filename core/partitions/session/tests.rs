@@ -448,11 +448,11 @@ fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_refused_it() {
     assert_eq!(conflict, keys::KeyConflict::Undecided(Fingerprint::of(MessageId(1), b"first")));
     assert_eq!(keys::KeyConflict::of(&Err(conflict.into())), Some(conflict));
 
-    for (why, is_runtime_rejection) in
+    for (reason, is_runtime_rejection) in
         [("account does not accept messages of type 07; nothing changed", true), ("no money", false)]
     {
         let mut log = KeyedLog::new(default_limits());
-        let reply = Err(CallError::Rejected(why.into()));
+        let reply = Err(CallError::Rejected(reason.into()));
         log.append(&LogEntry::Completed { identity: with_bytes(b"first"), changes: Changes::default(), reply });
         assert_eq!(log.send("ann", 1, b"first") == Ok(RequestVerdict::Run), is_runtime_rejection);
         assert_ne!(log.send("ann", 1, b"first"), Ok(RequestVerdict::Run));

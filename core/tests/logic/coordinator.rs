@@ -591,7 +591,7 @@ fn a_loss_is_accepted_only_if_fewer_than_s_replicas_can_answer() {
         world.accept_loss(partition).unwrap();
         world.pass(ms(200));
         match world.take_losses().as_slice() {
-            [(_, LossOutcome::Refused(why))] => why.to_string(),
+            [(_, LossOutcome::Refused(reason))] => reason.to_string(),
             other => panic!("{other:?}"),
         }
     };

@@ -13,7 +13,7 @@ fn one_instance_of_each_name_answers_and_finally_one_does() {
     let mut all = Seen::default();
     for seed in seeds {
         let seen = World::new(seed, Flaw::None).run(600);
-        all.add(&seen.unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+        all.add(&seen.unwrap_or_else(|err| panic!("seed {seed}: {err}")));
     }
     eprintln!("{storms} storms: {all:?}");
     let many = (storms / 10) as usize;

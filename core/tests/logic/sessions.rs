@@ -179,7 +179,7 @@ fn storms_apply_nothing_twice_and_lose_no_answer() {
     for seed in crate::storms::seeds(60) {
         match Storm::new(seed, Flaw::None).run(1500) {
             Ok(one) => seen.add(&one),
-            Err(why) => panic!("seed {seed}: {why}"),
+            Err(err) => panic!("seed {seed}: {err}"),
         }
     }
     // The storms must contain enough events of each kind to be meaningful.

@@ -68,8 +68,8 @@ async fn calls_during_a_long_retry_after_name_it_and_send_nothing() {
         let mock = Mock::start(&[(status, "60")], Duration::from_secs(100)).await;
         assert!(mock.lease.read().await.is_err());
 
-        let why = mock.lease.compare_and_swap(Some("old"), "new").await.unwrap_err().to_string();
-        assert!(why.contains(&status.to_string()) && why.contains("Retry-After"), "{why}");
+        let reason = mock.lease.compare_and_swap(Some("old"), "new").await.unwrap_err().to_string();
+        assert!(reason.contains(&status.to_string()) && reason.contains("Retry-After"), "{reason}");
         assert_eq!(mock.methods(), [Method::GET]);
     }
 }

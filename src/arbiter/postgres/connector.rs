@@ -101,8 +101,8 @@ impl Connector {
                     let later = std::mem::replace(&mut waiting, self.order(targets, last, start));
                     waiting.extend(later);
                 }
-                Err(why) => {
-                    failures.insert(self.describe(target, &why));
+                Err(err) => {
+                    failures.insert(self.describe(target, &err));
                 }
             }
         }
@@ -145,16 +145,16 @@ impl Connector {
     /// Waits for the end of an attempt. There must be one.
     async fn next_outcome(&mut self) -> (Target, Result<Progress, String>) {
         let (outcome, at, _) = select_all(self.attempts.iter_mut().map(|it| &mut it.task)).await;
-        (self.attempts.remove(at).target, outcome.unwrap_or_else(|why| Err(why.to_string())))
+        (self.attempts.remove(at).target, outcome.unwrap_or_else(|err| Err(err.to_string())))
     }
 
-    fn describe(&self, target: Target, why: &str) -> String {
+    fn describe(&self, target: Target, reason: &str) -> String {
         let server = &self.url.servers[target.server];
         match target.address {
             Some(address) if server.host.parse() != Ok(address) => {
-                format!("Postgres at {server} ({address}): {why}")
+                format!("Postgres at {server} ({address}): {reason}")
             }
-            _ => format!("Postgres at {server}: {why}"),
+            _ => format!("Postgres at {server}: {reason}"),
         }
     }
 }
@@ -169,8 +169,8 @@ async fn advance(url: Arc<DatabaseUrl>, target: Target) -> Result<Progress, Stri
     let files = Arc::clone(&url);
     let host = server.host.clone();
     let reading =
-        task::spawn_blocking_io(move || files.read_credentials(&host).map_err(|why| why.to_string()));
-    let (mut config, tls) = reading.await.map_err(|why| why.to_string())??;
+        task::spawn_blocking_io(move || files.read_credentials(&host).map_err(|err| err.to_string()));
+    let (mut config, tls) = reading.await.map_err(|err| err.to_string())??;
     config.host(&server.host).port(server.port);
     if let Some(address) = target.address {
         config.hostaddr(address);
@@ -180,7 +180,7 @@ async fn advance(url: Arc<DatabaseUrl>, target: Target) -> Result<Progress, Stri
     let connection = negotiate(&mut config, &tls, mode, &url.tls.authorities).await?;
     // With any other value the client has already asked more.
     if config.get_target_session_attrs() == TargetSessionAttrs::Any {
-        let row = connection.first_row("SELECT pg_is_in_recovery()").await.map_err(|why| describe(&why))?;
+        let row = connection.first_row("SELECT pg_is_in_recovery()").await.map_err(|err| describe(&err))?;
         if row.is_none_or(|row| row.try_get(0).ok().flatten() != Some("f")) {
             return Err("the server is a standby".to_owned());
         }
@@ -190,7 +190,7 @@ async fn advance(url: Arc<DatabaseUrl>, target: Target) -> Result<Progress, Stri
 
 async fn look_up(server: &Server) -> Result<Vec<IpAddr>, String> {
     let found =
-        tokio::net::lookup_host((server.host.as_str(), server.port)).await.map_err(|why| why.to_string())?;
+        tokio::net::lookup_host((server.host.as_str(), server.port)).await.map_err(|err| err.to_string())?;
     let addresses: Vec<_> = found.map(|address| address.ip()).collect();
     if addresses.is_empty() {
         return Err("the name has no address".to_owned());
@@ -212,7 +212,7 @@ async fn negotiate(
     };
     let rejection = match log_in(config.ssl_mode(first), tls).await {
         Ok(connection) => return Ok(connection),
-        Err(why) => why,
+        Err(err) => err,
     };
 
     let has_no_rule = rejection.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
@@ -225,7 +225,7 @@ async fn negotiate(
         _ => return Err(describe(&rejection)),
     };
     let outcome = log_in(config.ssl_mode(second), tls).await;
-    outcome.map_err(|why| format!("{}, and then: {}", describe(&rejection), describe(&why)))
+    outcome.map_err(|err| format!("{}, and then: {}", describe(&rejection), describe(&err)))
 }
 
 async fn log_in(config: &Config, tls: &MakeRustlsConnect) -> Result<Connection, Error> {

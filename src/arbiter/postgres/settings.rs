@@ -65,7 +65,7 @@ impl DatabaseUrl {
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, UrlError> {
         let variables = Variables::apply(&mut parameters, environment);
-        Self::check(parameters, home, variables.clone()).map_err(|why| variables.explain(why))
+        Self::check(parameters, home, variables.clone()).map_err(|err| variables.explain(err))
     }
 
     fn check(
@@ -200,7 +200,7 @@ fn client_config(mut parameters: Parameters) -> Result<Config, UrlError> {
         }
     }
     let url = format!("postgres://?{}", query.join("&"));
-    let mut config: Config = url.parse().map_err(|why| UrlError::RefusedByClient(describe(&why)))?;
+    let mut config: Config = url.parse().map_err(|err| UrlError::RefusedByClient(describe(&err)))?;
 
     if let Some(password) = password {
         config.password(password);

@@ -184,7 +184,7 @@ fn read_identity(
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, OpenError> {
     let wrong_key =
-        |why| OpenError::WrongKey { key: key.to_owned(), certificate: certificate.to_owned(), why };
+        |reason| OpenError::WrongKey { key: key.to_owned(), certificate: certificate.to_owned(), reason };
     let chain = read_certificates(certificate)?;
     let signer = provider.key_provider.load_private_key(read_key(key)?).map_err(wrong_key)?;
 

@@ -59,11 +59,11 @@ impl Variables {
     }
 
     /// Names the variables in an error, whose cause the string alone may not show.
-    pub(super) fn explain(&self, why: UrlError) -> UrlError {
+    pub(super) fn explain(&self, err: UrlError) -> UrlError {
         if self.heeded.is_empty() {
-            return why;
+            return err;
         }
-        UrlError::WithVariables { why: Box::new(why), variables: self.heeded.join(", ") }
+        UrlError::WithVariables { reason: Box::new(err), variables: self.heeded.join(", ") }
     }
 
     pub(super) fn log(&self) {

@@ -121,10 +121,10 @@ impl EffectContext {
                 Err(
                     CallError::Overloaded | CallError::NoQuorum | CallError::Timeout { maybe_applied: false },
                 ) => {}
-                Err(why) if RejectReason::of(&why) == Some(RejectReason::NoSuchEntity) => {
+                Err(err) if RejectReason::of(&err) == Some(RejectReason::NoSuchEntity) => {
                     return Err(Error::invalid(STARTER_DELETED));
                 }
-                Err(why) => return Err(Error::from(why)),
+                Err(err) => return Err(Error::from(err)),
             }
             tokio::time::sleep(pause).await;
             pause = PAUSES.next(pause);

@@ -184,9 +184,9 @@ pub(in crate::entity) fn can_read<P: Projection>(event: &[u8]) -> bool {
 fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>> {
     let change = match (&unread.change, &batch.state) {
         (projections::Change::Event(event), _) => {
-            Change::Event(decode(event, Encoding::Named).map_err(|why| {
+            Change::Event(decode(event, Encoding::Named).map_err(|err| {
                 Error::refused(format!(
-                    "event {} cannot be read: {why}; deploy a version that can, or skip it",
+                    "event {} cannot be read: {err}; deploy a version that can, or skip it",
                     unread.number
                 ))
             })?)
@@ -204,7 +204,7 @@ fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>>
 /// No error is final, because only an operator may drop a change.
 fn failure(error: Error, info: &AttemptInfo) -> EffectError {
     EffectError::Failed(match classify(error, info) {
-        EffectError::Rejected(why) => super::readable(&why),
+        EffectError::Rejected(reason) => super::readable(&reason),
         other => other.to_string(),
     })
 }

@@ -98,6 +98,6 @@ pub(super) async fn write(node: &Node, lines: &[u8], selection: &Selection) -> R
     node.backups()
         .change_keys(orders)
         .await
-        .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+        .map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(written)
 }

@@ -62,7 +62,7 @@ impl Frame {
         let mut bytes = Vec::new();
         from.take(u32::from_le_bytes(len).into()).read_to_end(&mut bytes)?;
         match codec::read_state(&bytes).map_err(|_| unexpected())? {
-            Self::Failed(why) => Err(io::Error::other(why)),
+            Self::Failed(reason) => Err(io::Error::other(reason)),
             frame => Ok(frame),
         }
     }

@@ -85,7 +85,7 @@ pub(crate) async fn restore_entity(
     let (body, permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "the entity").await?;
     let upload: Upload = Parser::new()
         .parse(&body)
-        .map_err(|why| ErrorResponse::bad_request(format!("the body is invalid ({why}); nothing changed")))?;
+        .map_err(|err| ErrorResponse::bad_request(format!("the body is invalid ({err}); nothing changed")))?;
     let is_complete = !upload.incomplete;
     let request = read_upload(upload, &uri)?;
 
@@ -112,7 +112,7 @@ fn read_upload(
     Upload { entity: id, records, keys, .. }: Upload,
     uri: &Uri,
 ) -> Result<Request, ErrorResponse> {
-    let invalid = |why: &str| ErrorResponse::bad_request(format!("{why}; nothing changed"));
+    let invalid = |reason: &str| ErrorResponse::bad_request(format!("{reason}; nothing changed"));
     let (kind, key) = split_id(&id).ok_or_else(|| invalid("entity must be KIND/KEY, such as account/ann"))?;
     let owners = owners_of_entity(kind, key);
     let keys = keys.map(|keys| super::keys::owned_by(keys, &owners)).transpose()?;

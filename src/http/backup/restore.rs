@@ -63,7 +63,7 @@ pub(crate) async fn restart(State(app): State<AppState>, uri: Uri) -> Result<Sta
     require_writing(&app, &uri)?;
     require_consistent_snapshots(&app)?;
     let restarted = app.node.restores().restart_all(app.node.config().stop_deadline).await;
-    restarted.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    restarted.map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -223,7 +223,7 @@ async fn commit(
 ) -> Result<Json<UnfinishedRestore>, ErrorResponse> {
     let restore = app.node.restores().write_restore(former, next).await?;
     let confirmed = app.node.restores().confirm_everywhere(restore.id).await;
-    confirmed.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    confirmed.map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(Json(shape(restore)))
 }
 

@@ -55,12 +55,12 @@ enum PresentValue {
 pub(super) fn parse_records<T: DeserializeOwned>(lines: &[u8]) -> Result<Vec<T>, ErrorResponse> {
     let parser = Parser::new();
     let lines = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-    lines.enumerate().map(|(at, line)| parser.parse(line).map_err(|why| unreadable(at, &why))).collect()
+    lines.enumerate().map(|(at, line)| parser.parse(line).map_err(|err| unreadable(at, &err))).collect()
 }
 
-fn unreadable(at: usize, why: &InvalidBody) -> ErrorResponse {
-    let message = format!("record {} cannot be read: {why}", at + 1);
-    match why {
+fn unreadable(at: usize, reason: &InvalidBody) -> ErrorResponse {
+    let message = format!("record {} cannot be read: {reason}", at + 1);
+    match reason {
         InvalidBody::Json(_) => Error::refused(message).into(),
         InvalidBody::Misspelt { .. } | InvalidBody::Within { .. } => ErrorResponse::bad_request(message),
     }
@@ -74,7 +74,7 @@ pub(super) async fn restore(
     existing: Existing,
     selection: &Selection,
 ) -> Result<Restored, Box<(Restored, ErrorResponse)>> {
-    let without_records = |why| Box::new((Restored::default(), why));
+    let without_records = |reason| Box::new((Restored::default(), reason));
     match subject {
         // The configuration belongs to no partition.
         RecordScope::Config if !matches!(selection, Selection::All) => Ok(Restored::default()),
@@ -92,8 +92,8 @@ pub(super) async fn restore(
             records
                 .iter()
                 .try_for_each(|record| check_mapping(node, record))
-                .map_err(|why| without_records(why.into()))?;
-            wait_for_ending_children(node, existing).await.map_err(|why| without_records(why.into()))?;
+                .map_err(|reason| without_records(reason.into()))?;
+            wait_for_ending_children(node, existing).await.map_err(|reason| without_records(reason.into()))?;
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
         RecordScope::Children => {
@@ -104,7 +104,7 @@ pub(super) async fn restore(
                 }
             }
             records.retain(|record| selection.has_name(&record.name.0));
-            wait_for_ending_children(node, existing).await.map_err(|why| without_records(why.into()))?;
+            wait_for_ending_children(node, existing).await.map_err(|reason| without_records(reason.into()))?;
             write_each(records, |record| restore_child(node, record, existing)).await
         }
         RecordScope::Names | RecordScope::Keys | RecordScope::Worker(..) | RecordScope::Messages(..) => Err(without_records(
@@ -168,12 +168,12 @@ where
                     }
                 }
             }
-            Err(why) => failed = failed.or(Some(why)),
+            Err(reason) => failed = failed.or(Some(reason)),
         }
     }
 
     match failed {
-        Some(why) => Err(Box::new((done, why.into()))),
+        Some(reason) => Err(Box::new((done, reason.into()))),
         None => Ok(done),
     }
 }
@@ -213,7 +213,7 @@ async fn restore_config(
     let written = must_write(&present, existing);
     if written {
         serde_json::from_str::<serde::de::IgnoredAny>(&value)
-            .map_err(|why| Error::refused(format!("the value of {key} is not valid JSON: {why}")))?;
+            .map_err(|err| Error::refused(format!("the value of {key} is not valid JSON: {err}")))?;
         let json = Json::new(&value).map_err(tumen_actors::node::ConfigFailure::from)?;
         let expected =
             if existing == Existing::Keep { ExpectedVersion::Nothing } else { ExpectedVersion::Anything };

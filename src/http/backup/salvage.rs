@@ -191,8 +191,8 @@ impl Salvage<'_> {
                 self.send(Content::Kind(kind), std::mem::take(&mut page))?;
             }
         }
-        if let Some(why) = failure {
-            self.report.damage.push(format!("{kind} in {partition}: {why}"));
+        if let Some(reason) = failure {
+            self.report.damage.push(format!("{kind} in {partition}: {reason}"));
             page.missing.push(MissingData::new(partition, format!("a part of {kind}, which cannot be read")));
         }
         self.send(Content::Kind(kind), page)

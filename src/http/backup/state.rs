@@ -39,7 +39,7 @@ pub(crate) async fn page(
     name: Result<Path<String>, PathRejection>,
     uri: Uri,
 ) -> Result<Json<KvPage>, ErrorResponse> {
-    let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(name) = name.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let partition = user_partition(&app.node, &name)?;
     let after = query::bytes(&uri, "after")?;
     let mut gaps = Gaps::default();
@@ -57,15 +57,15 @@ pub(crate) async fn import(State(app): State<AppState>, body: Body) -> Result<Js
     }
 
     let (body, _permit) = json_body::read(&app, body, PIECE_LEN_MAX, "this part of the state").await?;
-    let Import { format, entries, overwrite, dry_run } = Parser::new().parse(&body).map_err(|why| {
-        ErrorResponse::bad_request(format!("the body is not part of an exported state: {why}"))
+    let Import { format, entries, overwrite, dry_run } = Parser::new().parse(&body).map_err(|err| {
+        ErrorResponse::bad_request(format!("the body is not part of an exported state: {err}"))
     })?;
     ClusterState { format, ..ClusterState::default() }.check()?;
 
     if !overwrite {
-        let error_response = |why: Error| match why.code() {
-            "rejected" => ErrorResponse::new(StatusCode::CONFLICT, "exists", why.to_string()),
-            _ => why.into(),
+        let error_response = |err: Error| match err.code() {
+            "rejected" => ErrorResponse::new(StatusCode::CONFLICT, "exists", err.to_string()),
+            _ => err.into(),
         };
         app.node.kv_data().reject_existing(&entries).await.map_err(error_response)?;
     }
@@ -75,9 +75,9 @@ pub(crate) async fn import(State(app): State<AppState>, body: Body) -> Result<Js
     }
     match app.node.kv_data().import_entries(&entries, overwrite).await {
         Ok(done) => Ok(Json(done)),
-        Err(FailedImport { done, why }) if done.changed => {
-            Err(ErrorResponse::from(why).after_partial_change())
+        Err(FailedImport { done, why: err }) if done.changed => {
+            Err(ErrorResponse::from(err).after_partial_change())
         }
-        Err(FailedImport { why, .. }) => Err(why.into()),
+        Err(FailedImport { why: err, .. }) => Err(err.into()),
     }
 }

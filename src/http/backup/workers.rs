@@ -49,7 +49,7 @@ impl Target<'_> {
         let mut state = self.new_state()?;
         let loading = task::spawn_blocking_io(move || load_worker(stored, &mut *state).map(|()| state));
         let loaded = loading.await.map_err(|panicked| self.unreadable(panicked))?;
-        let state = loaded.map_err(|why| self.unreadable(why))?;
+        let state = loaded.map_err(|err| self.unreadable(err))?;
         let mut written = 0;
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
@@ -124,7 +124,7 @@ impl Target<'_> {
         applied
             .map_err(|_| self.unreadable("applying it panicked"))?
             .map(drop)
-            .map_err(|why| self.unreadable(why))
+            .map_err(|err| self.unreadable(err))
     }
 
     /// Reads the state of an entity. If this program doesn't have the kind, the state is only stored, and waits for a
@@ -135,9 +135,9 @@ impl Target<'_> {
             return Ok(());
         };
         let checked =
-            catch_unwind(AssertUnwindSafe(|| kind.code.check(&record).map_err(|why| why.to_string())));
-        checked.unwrap_or_else(|_| Err("reading it panicked".to_owned())).map_err(|why| {
-            Error::rejected(format!("this program cannot read the entity {:?}: {why}", record.id()))
+            catch_unwind(AssertUnwindSafe(|| kind.code.check(&record).map_err(|err| err.to_string())));
+        checked.unwrap_or_else(|_| Err("reading it panicked".to_owned())).map_err(|err| {
+            Error::rejected(format!("this program cannot read the entity {:?}: {err}", record.id()))
         })
     }
 
@@ -146,7 +146,7 @@ impl Target<'_> {
         state.ok_or_else(|| self.unreadable("the kind is not replicated"))
     }
 
-    fn unreadable(&self, why: impl std::fmt::Display) -> Error {
-        Error::rejected(format!("this program cannot read the backup of {}: {why}", self.kind))
+    fn unreadable(&self, reason: impl std::fmt::Display) -> Error {
+        Error::rejected(format!("this program cannot read the backup of {}: {reason}", self.kind))
     }
 }

@@ -217,7 +217,7 @@ async fn start_child(
 fn spec(app: &AppState, request: StartRequest) -> Result<(Specification, String), ErrorResponse> {
     let shapes::StartChild { kind, restart, restarts_max, window_ms, placing, value, .. } = request.child;
     let kind = Kind::new(&kind)
-        .map_err(|why| ErrorResponse::bad_request(format!("the kind {kind:?} is invalid: {why}")))?;
+        .map_err(|err| ErrorResponse::bad_request(format!("the kind {kind:?} is invalid: {err}")))?;
     let value = value.unwrap_or_default();
     let args = read_args(app, &kind, &request.args)?;
     let mut spec = ChildSpec::new()
@@ -239,11 +239,11 @@ fn read_args(app: &AppState, kind: &Kind, args: &str) -> Result<Bytes, ErrorResp
     if let Some(read) = app.node.name_client().read_args(kind) {
         let bytes = match args {
             // A kind that takes text gets an empty text if there are no arguments.
-            "null" => read("null").or_else(|why| read(r#""""#).map_err(|_| why)),
+            "null" => read("null").or_else(|err| read(r#""""#).map_err(|_| err)),
             arguments => read(arguments),
         };
-        return bytes.map_err(|why| {
-            let message = format!("the args do not match the kind {kind}: {why}");
+        return bytes.map_err(|err| {
+            let message = format!("the args do not match the kind {kind}: {err}");
             ErrorResponse::bad_request(message)
         });
     }

@@ -102,7 +102,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> Result
     let key = key(request.uri())?;
     let condition = Condition::of(request.headers())?;
     let (body, _permit) = json_body::read(&app, request.into_body(), VALUE_LEN_MAX, "the value").await?;
-    let value = parse_json(&body).map_err(|why| Error::from(ConfigFailure::from(why)))?;
+    let value = parse_json(&body).map_err(|err| Error::from(ConfigFailure::from(err)))?;
     let written = match condition {
         None => app.node.config_client().write(&key, ExpectedVersion::Anything, Some(value)).await?,
         Some(condition) => compare_and_set(&app, &key, &condition, Some(value)).await?,
@@ -134,8 +134,8 @@ fn written_response(key: String, written: Written) -> Response {
 /// Reads the body as JSON and keeps its text.
 fn parse_json(body: &[u8]) -> Result<JsonText, Invalid> {
     let wrong = Invalid::ValueJson;
-    serde_json::from_slice::<serde_json::Value>(body).map_err(|why| wrong(why.to_string()))?;
-    let text = std::str::from_utf8(body).map_err(|why| wrong(why.to_string()))?;
+    serde_json::from_slice::<serde_json::Value>(body).map_err(|err| wrong(err.to_string()))?;
+    let text = std::str::from_utf8(body).map_err(|err| wrong(err.to_string()))?;
     JsonText::new(text.trim())
 }
 

@@ -32,10 +32,10 @@ pub(crate) async fn reset_log_level() -> Result<Json<shapes::LogLevel>, ErrorRes
 fn respond(filter: Result<Filter, LogError>) -> Result<Json<shapes::LogLevel>, ErrorResponse> {
     match filter {
         Ok(Filter { filter, started_with }) => Ok(Json(shapes::LogLevel { filter, started_with })),
-        Err(why @ LogError::NotOurs) => {
-            Err(ErrorResponse::new(StatusCode::NOT_IMPLEMENTED, "log_not_ours", why.to_string()))
+        Err(reason @ LogError::NotOurs) => {
+            Err(ErrorResponse::new(StatusCode::NOT_IMPLEMENTED, "log_not_ours", reason.to_string()))
         }
-        Err(why @ LogError::Filter(_)) => Err(ErrorResponse::bad_request(why.to_string())),
+        Err(reason @ LogError::Filter(_)) => Err(ErrorResponse::bad_request(reason.to_string())),
     }
 }
 

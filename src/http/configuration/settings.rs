@@ -81,13 +81,13 @@ pub(crate) async fn put(
     name: Result<Path<String>, PathRejection>,
     body: Body,
 ) -> Result<Json<shapes::ClusterSettingChanged>, ErrorResponse> {
-    let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(name) = name.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let request: shapes::SetClusterSetting =
         json_body::read_order(&app, body).await?.parse(r#"{"value":"strong"}"#)?;
     // The value may be a JSON number or a text.
     let value = request.value.as_str().map_or_else(|| request.value.to_string(), str::to_owned);
     let value = crate::config::cluster_value(&name, &value);
-    let invalid = |why: InvalidSetting| Error::from(AskError::from(why));
+    let invalid = |err: InvalidSetting| Error::from(AskError::from(err));
     let done = if name.replace('_', "-") == quorum_floor::SETTING {
         app.node.admin().set_min_replicas(quorum_floor::parse(&value).map_err(invalid)?).await?
     } else if name == lease_setting::NAME {
@@ -122,7 +122,7 @@ fn lease_message(lease: &LeaseStatus) -> String {
         let older: Vec<&str> = lease.older_nodes.iter().map(NodeName::as_str).collect();
         return format!("{length}, fixed until tumen is upgraded on {}", older.join(", "));
     }
-    let why = match lease.reason {
+    let reason = match lease.reason {
         LeaseReason::Automatic => "automatic",
         LeaseReason::Lengthened => {
             "automatic, lengthened for slow round trips or disks, late renewals or many members"
@@ -133,7 +133,7 @@ fn lease_message(lease: &LeaseStatus) -> String {
         }
     };
     match lease.changing_to {
-        Some(target) => format!("{length}, {why}; the change to {} is under way", target.show()),
-        None => format!("{length}, {why}"),
+        Some(target) => format!("{length}, {reason}; the change to {} is under way", target.show()),
+        None => format!("{length}, {reason}"),
     }
 }

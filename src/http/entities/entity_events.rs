@@ -78,7 +78,7 @@ pub(crate) async fn watch(
     let resumed = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let after = resumed.filter(|id| !id.is_empty()).or(query::fields::<WatchQuery>(&uri)?.after);
     let after: Option<EventId> =
-        after.map(|id| id.parse().map_err(|why| ErrorResponse::bad_request(format!("{why}")))).transpose()?;
+        after.map(|id| id.parse().map_err(|err| ErrorResponse::bad_request(format!("{err}")))).transpose()?;
 
     let Ok(slot) = Arc::clone(&app.watchers).try_acquire_owned() else {
         return Ok(too_many_watchers(&app));
@@ -94,13 +94,13 @@ pub(crate) async fn watch(
                 .data("{}"),
             Ok(Watched::Event { id, event }) => match write(&event) {
                 Ok(json) => Event::default().id(id.to_string()).data(json),
-                Err(why) => Event::default()
+                Err(err) => Event::default()
                     .event("missed")
                     .id(id.to_string())
-                    .data(json!({ "unreadable": why.to_string() }).to_string()),
+                    .data(json!({ "unreadable": err.to_string() }).to_string()),
             },
             // The client connects again, and continues after the last event that it has.
-            Err(why) => return Some((failed(why.code(), why.to_string()), None)),
+            Err(err) => return Some((failed(err.code(), err.to_string()), None)),
         };
         Some((event, Some((watched, false, slot))))
     });

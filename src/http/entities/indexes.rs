@@ -59,13 +59,13 @@ pub(crate) async fn verify(State(app): State<AppState>) -> Result<Json<Value>, E
 
 async fn page(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
-    let page = lookup.await.map_err(|why| for_client(why, &request))?;
+    let page = lookup.await.map_err(|err| for_client(err, &request))?;
     Ok(json_response(json!(page).to_string().into()))
 }
 
 async fn count(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
-    let count = lookup.count().await.map_err(|why| for_client(why, &request))?;
+    let count = lookup.count().await.map_err(|err| for_client(err, &request))?;
     Ok(json_response(json!({ "count": count }).to_string().into()))
 }
 
@@ -78,7 +78,7 @@ async fn page_with_replies(
     let query = encode_query(route, &parameters.arguments.take().unwrap_or_default())?;
     let lookup = lookup_with(&app.node, request.uri(), parameters)?;
 
-    let mut found = lookup.request.found_rows().await.map_err(|why| for_client(why, &request))?;
+    let mut found = lookup.request.found_rows().await.map_err(|err| for_client(err, &request))?;
     let mut refused = 0;
     let hook = request.extensions().get::<AdmittedByHook>().cloned();
     if let Some(hook) = hook {
@@ -159,9 +159,9 @@ fn find_query<'a>(node: &'a Node, uri: &Uri) -> Result<&'a JsonRoute, ErrorRespo
 }
 
 fn encode_query(route: &JsonRoute, arguments: &str) -> Result<EncodedQuery, ErrorResponse> {
-    let body = route.read_message(arguments.as_bytes(), Encoding::Named).map_err(|why| {
+    let body = route.read_message(arguments.as_bytes(), Encoding::Named).map_err(|err| {
         ErrorResponse::bad_request(format!(
-            "the parameter arguments is not a valid {:?}: {why}; GET /openapi.json describes it",
+            "the parameter arguments is not a valid {:?}: {err}; GET /openapi.json describes it",
             route.name
         ))
     })?;
@@ -172,11 +172,11 @@ fn encode_query(route: &JsonRoute, arguments: &str) -> Result<EncodedQuery, Erro
 fn reply_field(route: &JsonRoute, reply: Reply) -> String {
     let json = reply.map_err(Error::from).and_then(|reply| {
         let json = (route.write_reply)(&reply, Encoding::Named);
-        json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))
+        json.map_err(|err| Error::failed(format!("the reply has no JSON form: {err}")))
     });
     match json {
         Ok(json) => format!(r#""reply":{}"#, String::from_utf8_lossy(&json)),
-        Err(why) => format!(r#""error":{}"#, ErrorResponse::from(why).into_json()),
+        Err(err) => format!(r#""error":{}"#, ErrorResponse::from(err).into_json()),
     }
 }
 
@@ -227,7 +227,7 @@ fn set_once<T: FromStr<Err: Display>>(
     if place.is_some() {
         return Err(ErrorResponse::bad_request(format!("the parameter {name} is given twice")));
     }
-    let invalid = |why| ErrorResponse::bad_request(format!("the parameter {name} is invalid: {why}"));
+    let invalid = |reason| ErrorResponse::bad_request(format!("the parameter {name} is invalid: {reason}"));
     *place = Some(text.parse::<T>().map_err(invalid)?);
     Ok(())
 }

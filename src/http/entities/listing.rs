@@ -85,13 +85,13 @@ pub(crate) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Resp
                         format!("{{\"key\":{key},\"state\":{}}}", String::from_utf8_lossy(&state)),
                         Some((records, count + 1, skipped)),
                     ),
-                    (key, Err(why)) => (
-                        json!({ "key": key, "unreadable": why.to_string() }).to_string(),
+                    (key, Err(reason)) => (
+                        json!({ "key": key, "unreadable": reason.to_string() }).to_string(),
                         Some((records, count, skipped + 1)),
                     ),
                 },
-                Some(Err(why)) => (
-                    json!(crate::http::shapes::ErrorBody::unchanged(why.code(), why.to_string())).to_string(),
+                Some(Err(reason)) => (
+                    json!(crate::http::shapes::ErrorBody::unchanged(reason.code(), reason.to_string())).to_string(),
                     None,
                 ),
                 None if skipped == 0 => (json!({ "end": count }).to_string(), None),

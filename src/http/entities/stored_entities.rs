@@ -45,7 +45,7 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "state_bytes": record.state().len(),
         "item_bytes": item_bytes,
         "state_version": record.version(),
-        "unreadable": app.node.entity_client().check_readable(&record).err().map(|why| why.to_string()),
+        "unreadable": app.node.entity_client().check_readable(&record).err().map(|reason| reason.to_string()),
         "reminders": reminders,
         "effects": app.node.admin().effects(Some(record.id()), "", EFFECTS_SHOWN).await.ok(),
     });

@@ -31,7 +31,7 @@ pub(crate) async fn answer(
         // The client retries as after any 202, so a deploy causes no error.
         Err(Error::Stopped) if !had_ended => not_yet(),
         Ok(reply) => respond(route, reply, Encoding::Named, None).into_response(),
-        Err(why) => ErrorResponse::from(why).into_response(),
+        Err(err) => ErrorResponse::from(err).into_response(),
     };
     // The node's own failures still count.
     if !response.status().is_server_error() {

@@ -66,7 +66,7 @@ pub(crate) async fn events(
             let number = from.unwrap_or(0);
             match app.node.event_log().listen_from(number) {
                 Ok(listener) => listener,
-                Err(why) => return Ok(not_stored(&why, &boot)),
+                Err(err) => return Ok(not_stored(&err, &boot)),
             }
         }
     };
@@ -114,8 +114,8 @@ fn requested_start(uri: &Uri, boot: &str) -> Result<Option<Option<u64>>, ErrorRe
 }
 
 /// Rejects a number that is not kept. The response contains the numbers that are.
-fn not_stored(why: &NotStored, boot: &str) -> Response {
-    let NotStored { oldest, newest } = why;
+fn not_stored(reason: &NotStored, boot: &str) -> Response {
+    let NotStored { oldest, newest } = reason;
     let message = format!(
         "this event is not stored: the node has the events {oldest} to {newest} of its boot {boot}. Continue with from={oldest}, and read \
          the present state from GET /cluster and GET /partitions"

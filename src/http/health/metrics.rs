@@ -585,10 +585,10 @@ fn put_exchange(page: &mut Page, node: &Node) {
     page.counter("tumen_topic_delivered_total", help, counts.delivered);
     let help = "Messages that were not delivered: unsent (the queue for another node was full, counted once per node), missed (lost on the way to this node), overflowed (a subscriber on this node was too slow).";
     page.family("tumen_topic_lost_total", Kind::Counter, help);
-    for (why, count) in
+    for (reason, count) in
         [("unsent", counts.lost), ("missed", counts.missed), ("overflowed", figures.overflowed)]
     {
-        page.sample(&[("why", why)], count);
+        page.sample(&[("why", reason)], count);
     }
     page.gauge("tumen_groups", "Groups with members on any node.", to_u64(figures.groups));
     page.gauge("tumen_group_members", "Members of groups on this node.", to_u64(figures.members));

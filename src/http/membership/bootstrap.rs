@@ -14,22 +14,22 @@ use crate::http::workers::calls::segment;
 pub(crate) async fn found_cluster(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
-    let why = "this node does not wait for members of a former cluster; GET /ready returns what it waits for";
-    respond(app.node.admin().found_without_missing(), "not_waiting", why)
+    let reason = "this node does not wait for members of a former cluster; GET /ready returns what it waits for";
+    respond(app.node.admin().found_without_missing(), "not_waiting", reason)
 }
 
 pub(crate) async fn rejoin_cluster(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
-    let why = "this node has detected no other cluster of the same name in the last seconds";
-    respond(app.node.admin().join_other_cluster(), "one_cluster", why)
+    let reason = "this node has detected no other cluster of the same name in the last seconds";
+    respond(app.node.admin().join_other_cluster(), "one_cluster", reason)
 }
 
 pub(crate) async fn former_copies(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::FormerCopies>, ErrorResponse> {
     let found = app.node.runtime().former_copies().await.ok_or_else(no_copy)?;
-    let found = found.map_err(|why| arbiter_failed("the former copies were not read", &why))?;
+    let found = found.map_err(|err| arbiter_failed("the former copies were not read", &err))?;
     let shape = |(place, time): (_, Option<UnixMillis>)| shapes::FormerCopy {
         place,
         written_unix_ms: time.map(|it| it.0),
@@ -48,7 +48,7 @@ pub(crate) async fn delete_former_copy(
         Ok(false) => Err(ErrorResponse::not_found(format!(
             "place {place} has no former copy; see `tumen cluster former-copies`"
         ))),
-        Err(why) => Err(arbiter_failed("the former copy may not be deleted", &why).after_partial_change()),
+        Err(err) => Err(arbiter_failed("the former copy may not be deleted", &err).after_partial_change()),
     }
 }
 
@@ -60,8 +60,8 @@ fn no_copy() -> ErrorResponse {
     )
 }
 
-fn arbiter_failed(what: &str, why: &str) -> ErrorResponse {
-    ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "arbiter_failing", format!("{what}: {why}; retry"))
+fn arbiter_failed(what: &str, reason: &str) -> ErrorResponse {
+    ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "arbiter_failing", format!("{what}: {reason}; retry"))
 }
 
 fn respond(

@@ -81,7 +81,7 @@ pub(crate) async fn set_weight(
 }
 
 fn path_name(name: Result<Path<String>, PathRejection>) -> Result<String, ErrorResponse> {
-    name.map(|Path(name)| name).map_err(|why| ErrorResponse::bad_request(why.body_text()))
+    name.map(|Path(name)| name).map_err(|err| ErrorResponse::bad_request(err.body_text()))
 }
 
 /// Parses the body as JSON. `None` if it is empty.

@@ -41,7 +41,7 @@ pub(crate) async fn acknowledge(State(app): State<AppState>) -> Result<Json<Part
 }
 
 fn find(app: &AppState, id: Result<Path<String>, PathRejection>) -> Result<Partition, ErrorResponse> {
-    let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(id) = id.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     Ok(Partition::or_directory(known.view(), &id)?)
 }

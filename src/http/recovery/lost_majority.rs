@@ -43,7 +43,7 @@ pub(crate) async fn recover(
         json_body::read_order(&app, body).await?.parse(r#"{"stopped":["NAME"]}"#)?;
     let stopped = request.stopped.iter().map(|name| NodeName::new(name));
     let stopped =
-        stopped.collect::<Result<_, _>>().map_err(|why| ErrorResponse::bad_request(why.to_string()))?;
+        stopped.collect::<Result<_, _>>().map_err(|err| ErrorResponse::bad_request(err.to_string()))?;
     let done = app.node.admin().recover_cluster(&stopped, request.give_up_newer).await?;
     Ok(Json(shapes::Recovered {
         generation: done.lineage.recoveries(),

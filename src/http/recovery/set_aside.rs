@@ -27,8 +27,8 @@ pub(crate) async fn mark_restored(
     let name = segment(&uri, 3)?;
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let mark = RestoreMark::new(&snapshot, query::flag(&uri, "older_rows")?);
-    app.node.inquiries().set_aside.mark(&node, name.clone(), mark).await.map_err(|why| {
-        let message = format!("{node} may not have marked {name:?} as restored: {why}");
+    app.node.inquiries().set_aside.mark(&node, name.clone(), mark).await.map_err(|err| {
+        let message = format!("{node} may not have marked {name:?} as restored: {err}");
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_marked", message).after_partial_change()
     })?;
     Ok(StatusCode::NO_CONTENT)
@@ -38,23 +38,23 @@ pub(crate) async fn remove(
     State(app): State<AppState>,
     path: Result<Path<(String, String)>, PathRejection>,
 ) -> Result<StatusCode, ErrorResponse> {
-    let Path((node, name)) = path.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path((node, name)) = path.map_err(|reason| ErrorResponse::bad_request(reason.body_text()))?;
     let node = node_name(&node)?;
     if !app.node.live_nodes().contains(&node) {
         return Err(ErrorResponse::not_found(format!("no live node is named {node}")));
     }
-    let why = match app.node.inquiries().set_aside.remove(&node, &name).await {
+    let reason = match app.node.inquiries().set_aside.remove(&node, &name).await {
         Some(SetAsideRemoval::Removed) => return Ok(StatusCode::NO_CONTENT),
         Some(SetAsideRemoval::Unknown) => {
             return Err(ErrorResponse::not_found(format!(
                 "{node} has set nothing aside under the name {name:?}"
             )));
         }
-        Some(SetAsideRemoval::Failed(why)) => why,
+        Some(SetAsideRemoval::Failed(reason)) => reason,
         None => "it did not answer, or runs a version before 0.1.6".to_owned(),
     };
     let message = format!(
-        "{node} may have removed only a part of {name:?}: {why}; `tumen set-aside list` shows what is left"
+        "{node} may have removed only a part of {name:?}: {reason}; `tumen set-aside list` shows what is left"
     );
     Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_removed", message).after_partial_change())
 }

@@ -68,8 +68,8 @@ pub(crate) async fn put(
 ) -> Result<Json<ExactMeta>, ErrorResponse> {
     let key = name_in_path(&uri)?;
     let (body, _permit) = json_body::read(&app, body, VALUE_LEN_MAX, "the metadata").await?;
-    let value = json::compact(&body).map_err(|why| {
-        ErrorResponse::bad_request(format!("metadata must be JSON, such as \"text\" or 7: {why}"))
+    let value = json::compact(&body).map_err(|err| {
+        ErrorResponse::bad_request(format!("metadata must be JSON, such as \"text\" or 7: {err}"))
     })?;
     let number = app.node.put_meta(key.as_bytes(), &value).await?.0;
     Ok(Json(ExactMeta { key: text_of(key.as_bytes()), number, value }))

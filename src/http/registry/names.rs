@@ -110,7 +110,7 @@ fn registration_shape(found: Registration) -> shapes::Registered {
 pub(crate) fn name_in_path(uri: &Uri) -> Result<Name, ErrorResponse> {
     let encoded = uri.path().split('/').nth(2).unwrap_or_default();
     let bytes = decode_bytes(encoded)?;
-    Name::new(&bytes).map_err(|why| Error::BadName(why).into())
+    Name::new(&bytes).map_err(|err| Error::BadName(err).into())
 }
 
 /// Returns the prefix of the requested names and the maximum number of results: `?prefix=P&limit=N`.

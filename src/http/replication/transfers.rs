@@ -46,7 +46,7 @@ pub(crate) async fn push(
     State(app): State<AppState>,
     id: Result<Path<String>, PathRejection>,
 ) -> Result<Json<shapes::FullSync>, ErrorResponse> {
-    let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let Path(id) = id.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let partition = Partition::named(&*snapshot, &id)?;
     Ok(Json(comparison_shape(Some(&snapshot), app.node.admin().push_partition(partition.id).await?)))

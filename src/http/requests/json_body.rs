@@ -33,7 +33,7 @@ pub(crate) async fn read(
     what: &str,
 ) -> Result<(Bytes, OwnedSemaphorePermit), ErrorResponse> {
     let (bytes, permit) = kv::read_body(app, body, len_max, what).await?;
-    let json = without_mark(bytes).map_err(|why| ErrorResponse::bad_request(format!("{what} {why}")))?;
+    let json = without_mark(bytes).map_err(|err| ErrorResponse::bad_request(format!("{what} {err}")))?;
     Ok((json, permit))
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct CommandBody {
 impl CommandBody {
     /// An error suggests the example.
     pub(crate) fn parse<T: DeserializeOwned>(&self, example: &str) -> Result<T, ErrorResponse> {
-        Parser::new().parse(&self.json).map_err(|why| why.suggest(example))
+        Parser::new().parse(&self.json).map_err(|err| err.suggest(example))
     }
 }
 
@@ -80,8 +80,8 @@ impl<T: DeserializeOwned> Parser<T> {
 pub(crate) enum InvalidBody {
     #[error("there is no field {name:?}; {advice}")]
     Misspelt { name: String, advice: String },
-    #[error("in {field}, {why}")]
-    Within { field: String, why: Box<Self> },
+    #[error("in {field}, {reason}")]
+    Within { field: String, reason: Box<Self> },
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }
@@ -112,7 +112,7 @@ fn check_object(real: &Map<String, Value>, json: &[u8]) -> Result<(), InvalidBod
     for (name, value) in &given {
         if let Some(schema) = real.get(name) {
             check_fields(schema, value.get().as_bytes())
-                .map_err(|why| InvalidBody::Within { field: name.clone(), why: Box::new(why) })?;
+                .map_err(|err| InvalidBody::Within { field: name.clone(), reason: Box::new(err) })?;
             continue;
         }
 

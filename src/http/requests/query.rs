@@ -132,8 +132,8 @@ fn decode(encoded: &[u8], is_query: bool) -> Bytes {
     decoded.into()
 }
 
-fn invalid(name: &str, why: &str) -> ErrorResponse {
-    ErrorResponse::bad_request(format!("{name} {why}"))
+fn invalid(name: &str, reason: &str) -> ErrorResponse {
+    ErrorResponse::bad_request(format!("{name} {reason}"))
 }
 
 #[cfg(test)]

@@ -213,23 +213,23 @@ impl Guard {
         }
 
         if self.has_hook {
-            let why = "a node with an authorize hook requires an HTTP token for this route, and has none; start it with \
+            let reason = "a node with an authorize hook requires an HTTP token for this route, and has none; start it with \
                 TUMEN_HTTP_TOKEN or Builder::http_token";
-            return Err(forbidden("forbidden", why));
+            return Err(forbidden("forbidden", reason));
         }
         if self.port == (Port::Application { is_deployed: true }) {
-            let why = "a node that other machines can join requires an HTTP token for this route, and has none; start it with \
+            let reason = "a node that other machines can join requires an HTTP token for this route, and has none; start it with \
                 TUMEN_HTTP_TOKEN or Builder::http_token";
-            return Err(forbidden("forbidden", why));
+            return Err(forbidden("forbidden", reason));
         }
         if is_in_own_server && !is_direct_and_local(request) {
-            let why = "a node without an HTTP token answers only clients on its machine, without a proxy; set a token, or let the \
+            let reason = "a node without an HTTP token answers only clients on its machine, without a proxy; set a token, or let the \
                 server pass the client's address with into_make_service_with_connect_info::<SocketAddr>()";
-            return Err(forbidden("foreign", why));
+            return Err(forbidden("foreign", reason));
         }
         if is_foreign(request.headers()) {
-            let why = "a node without an HTTP token accepts only requests for localhost or an IP address, and none from other web pages";
-            return Err(forbidden("foreign", why));
+            let reason = "a node without an HTTP token accepts only requests for localhost or an IP address, and none from other web pages";
+            return Err(forbidden("foreign", reason));
         }
         Ok((Role::Operate, ClientIdentity::Local))
     }
@@ -245,8 +245,8 @@ impl Guard {
     /// Returns the role and the index of the presented token. The comparison takes constant time, so it does not reveal a
     /// partly correct token.
     fn find_token(&self, request: &Request) -> Result<(Role, usize), ErrorResponse> {
-        let why = "this node requires an HTTP token; send the header Authorization: Bearer TOKEN";
-        let unauthorized = || ErrorResponse::new(StatusCode::UNAUTHORIZED, "unauthorized", why);
+        let reason = "this node requires an HTTP token; send the header Authorization: Bearer TOKEN";
+        let unauthorized = || ErrorResponse::new(StatusCode::UNAUTHORIZED, "unauthorized", reason);
         let headers = request.headers();
         let presented = presented_token(headers)
             .or_else(|| web_sockets::presented_token(headers))
@@ -263,9 +263,9 @@ impl Guard {
         let client = audit_layer::client_ip(request);
         let mut wrong_tokens = self.wrong_tokens.lock();
         if wrong_tokens.is_locked(now, client) {
-            let why =
+            let reason =
                 format!("{WRONG_MAX} different wrong tokens came from this address; retry in {WINDOW:?}");
-            return Err(ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "too_many_tries", why));
+            return Err(ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "too_many_tries", reason));
         }
 
         if found.is_none() && self.may_be_guess(presented) {

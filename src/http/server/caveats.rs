@@ -37,9 +37,9 @@ pub(crate) async fn mark(State(node): State<Node>, request: Request, next: Next)
 
     // An empty list or a 404 would claim that the cluster has no such names.
     let mut response = if reads_tables && node.snapshot().is_none() {
-        let why =
+        let reason =
             "this node has not joined a cluster, so it knows no names; GET /ready returns what it waits for";
-        ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "no_plan", why).into_response()
+        ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "no_plan", reason).into_response()
     } else {
         next.run(request).await
     };

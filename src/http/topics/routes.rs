@@ -39,8 +39,8 @@ pub(crate) async fn publish(
     let topic = topic_in_path(&uri)?;
     let scope = publish_scope(&uri)?;
     let (body, _permit) = json_body::read(&app, body, MESSAGE_LEN_MAX, "the message").await?;
-    serde_json::from_slice::<IgnoredAny>(&body).map_err(|why| {
-        ErrorResponse::bad_request(format!("the message must be JSON, such as \"text\" or 7: {why}"))
+    serde_json::from_slice::<IgnoredAny>(&body).map_err(|err| {
+        ErrorResponse::bad_request(format!("the message must be JSON, such as \"text\" or 7: {err}"))
     })?;
     let published = app.node.exchange().publish_json(&topic, body, scope).await?;
     let report = shapes::Said {

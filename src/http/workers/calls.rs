@@ -76,14 +76,14 @@ async fn answer_on(
 
     let (json, permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json =
-        text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
+        text::decode(json.into()).map_err(|err| ErrorResponse::bad_request(format!("the message {err}")))?;
     let encoding = match route.receiver {
         Receiver::Worker | Receiver::Child => app.node.runtime().encoding(),
         Receiver::EntityHandler | Receiver::EntityQuery => Encoding::Named,
     };
-    let body = route.read_message(json.as_bytes(), encoding).map_err(|why| {
+    let body = route.read_message(json.as_bytes(), encoding).map_err(|err| {
         ErrorResponse::bad_request(format!(
-            "the body is not a valid {:?}: {why}; GET /openapi.json describes it",
+            "the body is not a valid {:?}: {err}; GET /openapi.json describes it",
             route.name
         ))
     })?;
@@ -205,7 +205,7 @@ pub(crate) fn respond(
         return stream.respond(route, &reply, encoding);
     }
     let json = (route.write_reply)(&reply, encoding);
-    let json = json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?;
+    let json = json.map_err(|err| Error::failed(format!("the reply has no JSON form: {err}")))?;
     Ok(json_response(json))
 }
 

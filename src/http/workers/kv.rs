@@ -168,7 +168,7 @@ fn max_age(uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
 pub(crate) fn change_options(app: &AppState, headers: &HeaderMap) -> Result<CallOptions, ErrorResponse> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
     let key = keys.next().map(|key| IdempotencyKey::new(key.as_bytes()).map(key_of_client)).transpose();
-    let idempotency_key = key.map_err(|why| ErrorResponse::bad_request(why.to_string()))?;
+    let idempotency_key = key.map_err(|err| ErrorResponse::bad_request(err.to_string()))?;
     if keys.next().is_some() {
         return Err(ErrorResponse::bad_request("a request can have only one Idempotency-Key"));
     }
@@ -275,7 +275,7 @@ pub(crate) async fn read_body(
         let mut chunks = body.into_data_stream();
         while let Some(chunk) = chunks.next().await {
             let chunk =
-                chunk.map_err(|why| ErrorResponse::bad_request(format!("the body cannot be read: {why}")))?;
+                chunk.map_err(|err| ErrorResponse::bad_request(format!("the body cannot be read: {err}")))?;
             if buffer.len() + chunk.len() > len_max {
                 return Err(too_long());
             }

@@ -59,7 +59,7 @@ impl StreamSlot {
         encoding: Encoding,
     ) -> Result<Response, ErrorResponse> {
         let ticket =
-            decode(reply, encoding).map_err(|why| Error::failed(format!("the reply is no stream: {why}")))?;
+            decode(reply, encoding).map_err(|err| Error::failed(format!("the reply is no stream: {err}")))?;
         let items = ReplyStream::claim(&self.node, ticket, route.write_reply);
         let opening = stream::iter([Ok(Bytes::from(self.opening))]);
 
@@ -70,7 +70,7 @@ impl StreamSlot {
                     let item = Event::default().data(String::from_utf8_lossy(&json)).id(number.to_string());
                     (item, Some((items, number + 1, slot)))
                 }
-                Some(Err(why)) => (failed(why.into()), None),
+                Some(Err(err)) => (failed(err.into()), None),
                 None => (Event::default().event("end").data("{}").id(CLOSED), None),
             })
         });
@@ -91,8 +91,8 @@ pub(crate) fn answer_reconnect(headers: &HeaderMap) -> Option<Response> {
     if last == CLOSED {
         return Some(StatusCode::NO_CONTENT.into_response());
     }
-    let why = "its connection was lost, and a request with Last-Event-ID neither continues nor repeats it";
-    Some(only_failure(Error::StreamCut(why.to_owned()).into()))
+    let reason = "its connection was lost, and a request with Last-Event-ID neither continues nor repeats it";
+    Some(only_failure(Error::StreamCut(reason.to_owned()).into()))
 }
 
 /// Returns a stream that has only its last event.

@@ -425,7 +425,7 @@ impl Driver {
         let mut reported = None;
 
         while !self.lease_guard().restore_pause().blocks_calls() {
-            let why = match self
+            let reason = match self
                 .node
                 .names()
                 .put_schedules(&self.child, self.number, value.clone(), within)
@@ -433,17 +433,17 @@ impl Driver {
             {
                 Ok(()) => return Some(()),
                 Err(NameFailure::Refused(Refused::NotFound(_))) => break,
-                Err(NameFailure::Call(why @ PublicCallError::Rejected(_))) => {
-                    format!("all nodes need tumen 0.1.6 ({why})")
+                Err(NameFailure::Call(reason @ PublicCallError::Rejected(_))) => {
+                    format!("all nodes need tumen 0.1.6 ({reason})")
                 }
-                Err(why) => why.to_string(),
+                Err(reason) => reason.to_string(),
             };
 
             failures = failures.saturating_add(1);
             if failures == FAILURES_SHOWN {
-                tracing::warn!(name = %self.child, error = why, "schedule progress cannot be stored, runs are delayed");
+                tracing::warn!(name = %self.child, error = reason, "schedule progress cannot be stored, runs are delayed");
                 reported.replace(
-                    self.report(actor.clone(), format!("its schedules wait until they can be stored: {why}")),
+                    self.report(actor.clone(), format!("its schedules wait until they can be stored: {reason}")),
                 );
             }
             upkeep::sleep(PAUSES.after(failures)).await;
@@ -487,8 +487,8 @@ impl Driver {
                 // A panic, a watchdog or a stop has dropped the function. The directory stores the reason of the exit.
                 self.is_exiting = true;
             } else if !self.stop_signal.is_stopping() {
-                let why = "the run dropped its reply; send it when the work is done";
-                self.handle_reply(pending.run, &Err(CallError::WorkerFailed(why.into())));
+                let reason = "the run dropped its reply; send it when the work is done";
+                self.handle_reply(pending.run, &Err(CallError::WorkerFailed(reason.into())));
             }
         }
     }

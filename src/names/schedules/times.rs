@@ -112,7 +112,7 @@ impl Schedule {
 
     /// Checks the times before a child has set them.
     pub(crate) fn validate(&self) -> Result<(), String> {
-        self.clone().check(&|| None).map(drop).map_err(|why| why.to_string())
+        self.clone().check(&|| None).map(drop).map_err(|err| err.to_string())
     }
 
     /// `stored` returns the text with which the schedule is stored, if it is.
@@ -133,10 +133,10 @@ impl Schedule {
             #[cfg(feature = "cron")]
             Source::Cron(mut text) => {
                 let cron = CronTimes::parse(&text)?;
-                if let Err(why) = cron.check_unambiguous()
+                if let Err(err) = cron.check_unambiguous()
                     && stored().as_ref() != Some(&text)
                 {
-                    return Err(why.into());
+                    return Err(err.into());
                 }
                 if matches!(cron.remark(), Some(Remark::Changed(_))) {
                     compat::cron::mark_changed(&mut text);

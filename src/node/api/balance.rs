@@ -106,7 +106,7 @@ impl Admin<'_> {
         }
         let mover = self.node.names().mover();
         let has_to_move = (mover.check_pin(&snapshot, &name, to))
-            .map_err(|why| Error::refused(format!("the child {name} has not moved to {node}: {why}")))?;
+            .map_err(|err| Error::refused(format!("the child {name} has not moved to {node}: {err}")))?;
 
         let done = self.node.orders().change_pins(&|pins, _| pins.pin_child(name.as_bytes(), to)).await;
         audit::record_program_call(self.node.name(), &format!("move the child {name} to {node}"), &done);
@@ -133,7 +133,7 @@ impl Admin<'_> {
             return Err(Error::NotFound(format!("{partition} is none of the application's partitions")));
         }
         pins::check_primary(&snapshot, node)
-            .map_err(|why| Error::refused(format!("{partition} has not moved to {node}: {why}")))?;
+            .map_err(|err| Error::refused(format!("{partition} has not moved to {node}: {err}")))?;
 
         let orders = self.node.orders();
         let done =

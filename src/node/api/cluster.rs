@@ -136,7 +136,7 @@ impl Admin<'_> {
     pub fn set_seeds<S: AsRef<str>>(self, seeds: impl IntoIterator<Item = S>) -> Result<()> {
         let checked = seeds.into_iter().map(|seed| {
             let seed = seed.as_ref();
-            let wrong = |why| Error::refused(format!("{seed:?} {why}"));
+            let wrong = |reason| Error::refused(format!("{seed:?} {reason}"));
             Address::parse(seed).map(|address| address.show()).map_err(wrong)
         });
         self.node.runtime().set_seeds(checked.collect::<Result<_>>()?);

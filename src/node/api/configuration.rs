@@ -59,8 +59,8 @@ impl Node {
         value: &T,
     ) -> Result<FencingToken> {
         let key = Name::new(key)?;
-        let json = serde_json::to_vec(value).map_err(|why| {
-            Error::refused(format!("the metadata for {key} cannot be converted to JSON: {why}"))
+        let json = serde_json::to_vec(value).map_err(|err| {
+            Error::refused(format!("the metadata for {key} cannot be converted to JSON: {err}"))
         })?;
         let written = self.names().put_meta(&key, json.into(), self.config().call_deadline).await;
         let FencingToken(number) = written.explained(self.runtime())?;
@@ -81,7 +81,7 @@ impl Node {
             unavailability::check_name(self.runtime(), &key)?;
         }
         let decoded = meta.map(|meta| serde_json::from_slice(&meta.value)).transpose();
-        decoded.map_err(|why| Error::refused(format!("the metadata under {key} has a different type: {why}")))
+        decoded.map_err(|err| Error::refused(format!("the metadata under {key} has a different type: {err}")))
     }
 
     /// Deletes the metadata under a key. Returns whether the key had a value.
@@ -225,6 +225,6 @@ impl ClusterConfig<'_> {
 
 /// Encodes a value in the form in which it is stored.
 fn encode_value(value: &impl Serialize) -> Result<Json, ConfigFailure> {
-    let json = serde_json::to_string(value).map_err(|why| Invalid::ValueJson(why.to_string()))?;
+    let json = serde_json::to_string(value).map_err(|err| Invalid::ValueJson(err.to_string()))?;
     Ok(Json::new(&json)?)
 }

@@ -50,7 +50,7 @@ impl Admin<'_> {
         let begun = Instant::now();
         loop {
             let progress =
-                self.drain_progress(&node).await.map_err(|why| why.after("the drain has begun"))?;
+                self.drain_progress(&node).await.map_err(|err| err.after("the drain has begun"))?;
             // A node with the status `Up` has not received the order yet.
             let serves = progress.primaries > 0 || progress.children > 0 || self.node.orders().is_up(&node);
             if progress.is_done() || (!serves && begun.elapsed() >= REPLICAS_WITHIN) {

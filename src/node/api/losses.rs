@@ -85,12 +85,12 @@ impl Admin<'_> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         check_versions(&snapshot)?;
         // The leader is consulted first, so that no row is abandoned in a cluster without a majority.
-        let why = match self.give_up_replicas(partition).await {
-            Err(Error::Refused(AskError::NotLost { why, .. })) => why,
+        let reason = match self.give_up_replicas(partition).await {
+            Err(Error::Refused(AskError::NotLost { why: reason, .. })) => reason,
             result => return result.map(|replicas| AbandonedData { replicas, rows: Vec::new() }),
         };
         let rows = self.node.runtime().replication().give_up_rows(partition).await;
-        let rows = rows_or_rejection(partition, rows, why)?;
+        let rows = rows_or_rejection(partition, rows, reason)?;
         let epoch = snapshot.epoch_of(partition).unwrap_or_default();
         let copies = self.node.cluster().report(partition).await.into_iter().flat_map(|report| report.copies);
         let survivors =
@@ -149,9 +149,9 @@ impl Admin<'_> {
                 let report = self.node.cluster().report(partition).await.ok_or_else(unanswered)?;
                 add_replicas(&mut preview, &snapshot, &report, &remains);
             }
-            Err(why) => {
+            Err(err) => {
                 let rows = self.node.runtime().replication().lost_rows(partition).await;
-                preview.given_up_rows = rows_or_rejection(partition, rows, why.to_string())?;
+                preview.given_up_rows = rows_or_rejection(partition, rows, err.to_string())?;
             }
         }
         Ok(preview)
@@ -194,16 +194,16 @@ fn rows_or_rejection(
     rows: std::result::Result<Vec<String>, RowsNotAbandoned>,
     not_lost: String,
 ) -> Result<Vec<String>> {
-    let why = match rows {
+    let reason = match rows {
         Ok(rows) if !rows.is_empty() => return Ok(rows),
         Ok(_) => not_lost,
-        Err(RowsNotAbandoned::Refused(why)) => format!("{not_lost}; {why}"),
+        Err(RowsNotAbandoned::Refused(reason)) => format!("{not_lost}; {reason}"),
         Err(error) => {
             tracing::warn!(%partition, %error, "unknown whether the unreadable rows were abandoned");
             return Err(Error::NoAnswer);
         }
     };
-    Err(AskError::NotLost { partition, why }.into())
+    Err(AskError::NotLost { partition, why: reason }.into())
 }
 
 fn add_replicas(preview: &mut LossPreview, snapshot: &Snapshot, report: &PrimaryReport, remains: &SealProgress) {

@@ -179,10 +179,10 @@ impl Admin<'_> {
         for (note, is_set) in notes {
             version = restores.write_note(*note, is_set.then_some("true")).await?;
         }
-        self.node.restores().confirm_everywhere(version).await.map_err(|why| {
+        self.node.restores().confirm_everywhere(version).await.map_err(|err| {
             Error::failed(format!(
                 "the order is stored, but a partition has not confirmed it ({}); repeat it",
-                why.code()
+                err.code()
             ))
         })
     }

@@ -84,7 +84,7 @@ impl Admin<'_> {
                 Ok(false) => Err(Error::failed(format!(
                     "the move of the shard {name} was ordered, but its name directory did not answer; see `tumen doctor`"
                 ))),
-                Err(why) => Err(Error::refused(format!("the shard {name} has not moved: {why}"))),
+                Err(err) => Err(Error::refused(format!("the shard {name} has not moved: {err}"))),
             };
         }
 
@@ -148,7 +148,7 @@ impl Admin<'_> {
     /// been deleted, so retry the call.
     pub async fn delete_kept_states(self, kind: &str, older_than: Duration) -> Result<usize> {
         let kind =
-            Kind::new(kind).map_err(|why| Error::invalid(format!("the kind {kind:?} is invalid: {why}")))?;
+            Kind::new(kind).map_err(|err| Error::invalid(format!("the kind {kind:?} is invalid: {err}")))?;
         // A program may have dropped the kind whose states are left.
         let has_states = self.kept_states().iter().any(|state| state.kind.as_deref() == Some(kind.as_str()));
         if !has_states && !self.node.names().child_kinds().contains(&kind) {

@@ -255,9 +255,9 @@ impl Admin<'_> {
     pub async fn reload_secrets(self) -> Result<SecretsReloaded> {
         let node = self.node.clone();
         let reading = task::spawn_blocking_io(move || node.config().read_secrets(Reading::Reload));
-        let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
-        let (secrets, warnings) = read.map_err(|why| {
-            Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+        let read = reading.await.map_err(|err| Error::Secrets(err.to_string()))?;
+        let (secrets, warnings) = read.map_err(|err| {
+            Error::Secrets(err.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
         })?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(self.node.secrets().replace(secrets))

@@ -119,7 +119,7 @@ impl Admin<'_> {
         self.resize_set(&set, 0).await?;
         let removed = self.delete(&set, &self.sets().indexes_with_state(&set, 0), SetCommand::Remove).await;
         audit::record_program_call(self.node.name(), &format!("remove the set {set}"), &removed);
-        removed.map_err(|why| why.after("the set is paused"))?;
+        removed.map_err(|err| err.after("the set is paused"))?;
         match self.sets().get(&set) {
             Some(_) => {
                 Err(Error::failed(format!("the set {set} was resized or declared meanwhile, and stays")))
@@ -176,10 +176,10 @@ impl Admin<'_> {
             }
 
             if begun.elapsed() >= within || self.node.runtime().is_ending() {
-                let why = down.and_then(|it| self.node.name_client().why_not_running(it));
-                let why = sets.obstacle(set).or(why).unwrap_or_else(|| "see `tumen doctor`".to_owned());
+                let reason = down.and_then(|it| self.node.name_client().reason_not_running(it));
+                let reason = sets.obstacle(set).or(reason).unwrap_or_else(|| "see `tumen doctor`".to_owned());
                 return Err(Error::failed(format!(
-                    "the set {set} has the count {count} now, but not all its shards run yet; the cluster keeps trying: {why}"
+                    "the set {set} has the count {count} now, but not all its shards run yet; the cluster keeps trying: {reason}"
                 )));
             }
             if progress == SetProgress::Due {
@@ -194,8 +194,8 @@ impl Admin<'_> {
     async fn changeable(&self, set: &Name) -> Result<Arc<KnownSet>> {
         let sets = self.sets();
         self.node.partition_client().check_not_restoring()?;
-        if let Some(why) = sets.obstacle(set) {
-            return Err(Error::refused(format!("the set {set} was not changed: {why}")));
+        if let Some(reason) = sets.obstacle(set) {
+            return Err(Error::refused(format!("the set {set} was not changed: {reason}")));
         }
 
         sets.catch_up(set, self.node.config().call_deadline).await?;

@@ -58,8 +58,8 @@ impl Signals {
     }
 }
 
-fn signal_error(why: io::Error) -> Error {
-    Error::System { what: "cannot receive signals", why }
+fn signal_error(err: io::Error) -> Error {
+    Error::System { what: "cannot receive signals", why: err }
 }
 
 /// # This node
@@ -120,12 +120,12 @@ impl Node {
 }
 
 fn log_reload(node: &NodeName, done: Result<SecretsReloaded>) {
-    if let Err(why) = &done {
-        tracing::error!(%why, "secrets not reloaded after SIGHUP");
+    if let Err(err) = &done {
+        tracing::error!(why = %err, "secrets not reloaded after SIGHUP");
     }
     let result = match done {
         Ok(SecretsReloaded { changed, .. }) => if changed { "changed" } else { "unchanged" }.to_owned(),
-        Err(why) => why.to_string(),
+        Err(err) => err.to_string(),
     };
     audit::write_line("SIGHUP", node.as_str(), "reload secrets", &result);
 }

@@ -30,7 +30,7 @@ impl Admin<'_> {
         let trees = task::join_all(trees).await;
         let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
             Ok(root) => NodeTree { node, root: Some(root), error: None },
-            Err(why) => NodeTree { node, root: None, error: Some(why) },
+            Err(err) => NodeTree { node, root: None, error: Some(err) },
         });
         let owners = owners::tree(node, &query);
         let shards = shard_sets::tree(node, &query);

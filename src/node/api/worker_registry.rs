@@ -66,7 +66,7 @@ impl Admin<'_> {
                 .collect()),
             Err(CallError::NotReady) => Ok(Vec::new()),
             Err(CallError::Timeout { .. }) => Err(CallError::Timeout { maybe_applied: false }.into()),
-            Err(why) => Err(why.into()),
+            Err(err) => Err(err.into()),
         }
     }
 }

@@ -72,13 +72,13 @@ impl Cuts {
             // JavaScript reads a number of 53 bits exactly.
             let cut = random_u64() >> 11;
             let within = self.partitions.call_options().within / attempts.next().unwrap_or(2);
-            let Err(why) = self.try_take(cut, places, within).await else { return Ok(cut) };
+            let Err(err) = self.try_take(cut, places, within).await else { return Ok(cut) };
             self.end(cut).await;
-            if attempts.peek().is_none() || !is_worth_repeating(&why) {
-                return Err(why);
+            if attempts.peek().is_none() || !is_worth_repeating(&err) {
+                return Err(err);
             }
 
-            tracing::debug!(error = %why, "consistent snapshot for a backup failed, retrying");
+            tracing::debug!(error = %err, "consistent snapshot for a backup failed, retrying");
             // The waiting writes end first. Chance keeps two backups from meeting again.
             sleep(within + within.mul_f64((random_u64() % 1000) as f64 / 1000.0)).await;
         }

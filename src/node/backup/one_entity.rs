@@ -94,8 +94,8 @@ impl Restorer {
                 Ok(Some(outcome)) => return Ok(outcome),
                 Ok(None) => {}
                 // The primary that has lost the hold may have replaced the entity first.
-                Err(why) if attempt > 0 => return Err(after_write(why)),
-                Err(why) => return Err(why),
+                Err(err) if attempt > 0 => return Err(after_write(err)),
+                Err(err) => return Err(err),
             }
         }
         Err(CallError::Timeout { maybe_applied: true }.into())

@@ -52,7 +52,7 @@ pub(crate) fn parts_request(after: Bytes, len_max: u32) -> Result<Bytes> {
 /// Decodes its reply.
 pub(crate) fn page_of_reply(kind: &Kind, reply: &[u8]) -> Result<Parts> {
     let page: Parts = decode_backup(reply)
-        .map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))?;
+        .map_err(|err| Error::failed(format!("parts of {kind} cannot be read: {err}")))?;
     let next = if page.more { page.parts.last().map(|part| part.key.clone()) } else { None };
     Ok(Parts { next, ..page })
 }

@@ -83,9 +83,9 @@ pub(crate) async fn delete_kept(node: &Node, kind: &Kind, older_than: Duration) 
     for orders in orders.chunks(DELETED_AT_ONCE) {
         let sent =
             orders.iter().map(|order| names.send(Request::Tree(order.clone()), node.config().call_deadline));
-        if let Some(why) = task::join_all(sent).await.into_iter().find_map(Result::err) {
+        if let Some(reason) = task::join_all(sent).await.into_iter().find_map(Result::err) {
             return Err(Error::failed(format!(
-                "some of the states may be deleted, but not all ({why}); repeat the deletion"
+                "some of the states may be deleted, but not all ({reason}); repeat the deletion"
             )));
         }
     }
@@ -144,12 +144,12 @@ pub(crate) async fn report_to_health(node: Node) {
 }
 
 fn report(node: &Node, note: &Note) -> Reported {
-    let why = match note.cause {
+    let reason = match note.cause {
         Cause::Escalated => "`escalate()` deleted it, and `escalate_keeping_state()` would keep it",
         _ => "another child replaced it or its owner",
     };
     let detail =
-        format!("{why}; `tumen children states` lists all, and `tumen children dismiss` clears this warning");
+        format!("{reason}; `tumen children states` lists all, and `tumen children dismiss` clears this warning");
 
     let ChildState { name, kind, .. } = ChildState::of(note);
     let actor = ActorName::new(Role::Child, kind.as_deref().unwrap_or("unknown"), name);

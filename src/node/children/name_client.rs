@@ -151,10 +151,10 @@ impl NameClient {
     pub(crate) fn explain_start(&self, name: &Name, error: Error) -> Error {
         if matches!(error, Error::Name(NameFailure::StartTimeout))
             && let Some(child) = self.child_info(name)
-            && let Some(why) = self.names().missing_labels(&child.spec)
+            && let Some(reason) = self.names().missing_labels(&child.spec)
         {
             return Error::ChildWaits(format!(
-                "the child {name} waits for a node: {why}; it starts when one joins; terminate it if it should not run"
+                "the child {name} waits for a node: {reason}; it starts when one joins; terminate it if it should not run"
             ));
         }
         error
@@ -284,23 +284,23 @@ impl NameClient {
         if let Some(target) = shard
             && matches!(failure, CallError::NotReady | CallError::NoPartition(_))
         {
-            let why = match self.shards.find(name, target)? {
+            let reason = match self.shards.find(name, target)? {
                 Some(shard) => self
-                    .why_not_running(&shard)
+                    .reason_not_running(&shard)
                     .unwrap_or_else(|| format!("the shard {shard} does not answer")),
                 None => format!("the set of shards {name} is starting or resizing"),
             };
-            return Err(self.shards.not_running(name, &why));
+            return Err(self.shards.not_running(name, &reason));
         }
 
         self.check_cause(name, &failure)?;
         match failure {
-            CallError::NoPartition(why) => Err(Error::NotFound(match self.trouble_of(name) {
-                Some((Trouble::GivenUp, detail)) => format!("{why}; the child is given up: {detail}"),
-                _ => why,
+            CallError::NoPartition(reason) => Err(Error::NotFound(match self.trouble_of(name) {
+                Some((Trouble::GivenUp, detail)) => format!("{reason}; the child is given up: {detail}"),
+                _ => reason,
             })),
-            CallError::NotReady => match self.why_not_running(name) {
-                Some(why) => Err(Error::NotRunning(format!("{why}; nothing changed; retry later"))),
+            CallError::NotReady => match self.reason_not_running(name) {
+                Some(reason) => Err(Error::NotRunning(format!("{reason}; nothing changed; retry later"))),
                 None => Ok(Err(failure)),
             },
             _ => Ok(Err(failure)),
@@ -320,7 +320,7 @@ impl NameClient {
     }
 
     /// Returns why a child has no instance that takes messages, as a sentence for people.
-    pub(crate) fn why_not_running(&self, name: &Name) -> Option<String> {
+    pub(crate) fn reason_not_running(&self, name: &Name) -> Option<String> {
         let child = self.child_info(name)?;
         let stage = match &child.stage {
             ChildStatus::Running { .. } => return None,
@@ -330,9 +330,9 @@ impl NameClient {
         };
         // A report names only some of the children that wait.
         if child.stage == ChildStatus::Waiting
-            && let Some(why) = self.names().missing_labels(&child.spec)
+            && let Some(reason) = self.names().missing_labels(&child.spec)
         {
-            return Some(format!("{} {}: {why}", actor_name(name, &child.spec), Trouble::WaitsForNode));
+            return Some(format!("{} {}: {reason}", actor_name(name, &child.spec), Trouble::WaitsForNode));
         }
         let state = self.trouble_of(name).map_or(stage, |(trouble, detail)| format!("{trouble}: {detail}"));
         Some(format!("{} {state}", actor_name(name, &child.spec)))
@@ -447,7 +447,7 @@ fn outcome(result: &Result<Reply>) -> Outcome {
 /// Converts the failure of a message to a name into the error that callers receive.
 fn call_error(failure: NameFailure) -> Error {
     match failure {
-        NameFailure::Call(PublicCallError::NoPartition(why)) => Error::NotFound(why),
+        NameFailure::Call(PublicCallError::NoPartition(reason)) => Error::NotFound(reason),
         NameFailure::Call(failure) => failure.into(),
         other => Error::Name(other),
     }

@@ -109,8 +109,8 @@ impl Change<'_> {
             return false;
         }
 
-        if let Some(why) = subject.obstacle(node, &subject.declared) {
-            self.report(&why);
+        if let Some(reason) = subject.obstacle(node, &subject.declared) {
+            self.report(&reason);
             return false;
         }
         if Instant::now() < *self.retry_at.lock() {
@@ -153,12 +153,12 @@ impl Change<'_> {
             == Some(self.node.id())
     }
 
-    fn report(&mut self, why: &str) {
+    fn report(&mut self, reason: &str) {
         let DeclaredTarget { name, key, declared, .. } = self.subject;
         self.node.inquiries().declarations.set_held_back(key, true);
 
         let actor = ActorName::singleton(&declared.spec.kind, name);
-        let detail = format!("it keeps its previous declaration, because the new one can't start: {why}");
+        let detail = format!("it keeps its previous declaration, because the new one can't start: {reason}");
         let reported =
             self.node.runtime().lease_guard().actor_tracker().report(actor, Trouble::FailsToStart, detail);
         let retry_at = Arc::clone(&self.retry_at);

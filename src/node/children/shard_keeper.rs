@@ -100,7 +100,7 @@ impl<'a> Keeper<'a> {
         match (declared, obstacle, known) {
             // The job still runs in the form of a previous deploy.
             (Some(_), _, None) if jobs::awaits_own_form(self.node, &self.name) => self.reported = None,
-            (Some(declared), Some(why), _) => self.report(&declared.spec, Trouble::FailsToStart, why),
+            (Some(declared), Some(reason), _) => self.report(&declared.spec, Trouble::FailsToStart, reason),
             (Some(declared), None, None) => {
                 self.reported = None;
                 sets.send(&self.name, declared.creation()).await?;

@@ -107,7 +107,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         let mut trouble = None;
         let requested = request(node, name, spec).await;
         node.inquiries().declarations.set_requested(name);
-        let why = match requested {
+        let cause = match requested {
             Ok(since) => {
                 let begun = Instant::now();
                 let mut is_outdated = false;
@@ -143,22 +143,22 @@ async fn request_start(node: &Node, singleton: &Singleton) {
                 return tracing::info!(%name, "singleton decided not to run");
             }
             Err(_) if deploys.is_renamed() => continue,
-            Err(why) => {
-                match why {
+            Err(cause) => {
+                match cause {
                     Error::Name(NameFailure::NoSuchKind { .. }) => trouble = Some(Trouble::LacksKind),
                     Error::Name(NameFailure::StartFailed(_)) => trouble = Some(Trouble::FailsToStart),
                     _ => {}
                 }
-                why.to_string()
+                cause.to_string()
             }
         };
 
         failures = failures.saturating_add(1);
         let pause = RETRIES.pause(failures, random_u64());
-        tracing::warn!(%name, %why, retry_in = ?pause, "singleton not started, this node requests it again");
+        tracing::warn!(%name, why = %cause, retry_in = ?pause, "singleton not started, this node requests it again");
         // No directory has the singleton, so none reports it.
         let actor_tracker = node.runtime().lease_guard().actor_tracker();
-        let _reported = trouble.map(|trouble| actor_tracker.report(actor_name(name, spec), trouble, why));
+        let _reported = trouble.map(|trouble| actor_tracker.report(actor_name(name, spec), trouble, cause));
         tokio::time::sleep(pause).await;
     }
 }
@@ -188,13 +188,13 @@ async fn request(node: &Node, name: &Name, spec: &Specification) -> Result<Fenci
             Err(Error::NotFound(format!("the singleton {name} was terminated right after its start")))
         }
         Err(
-            why @ (Error::Name(NameFailure::StartFailed(_) | NameFailure::StartTimeout)
+            err @ (Error::Name(NameFailure::StartFailed(_) | NameFailure::StartTimeout)
             | Error::ChildWaits(_)),
         ) => {
             node.names().keep_running(name, spec.clone(), node.config().call_deadline).await?;
-            kept().ok_or(why)
+            kept().ok_or(err)
         }
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -78,7 +78,7 @@ impl fmt::Debug for ConfigValue {
 
 pub(crate) fn decode_entry<T: DeserializeOwned>(entry: &ConfigurationEntry) -> Result<T> {
     serde_json::from_str(entry.value.as_str())
-        .map_err(|why| ConfigFailure::Invalid(Invalid::OtherType(why.to_string())).into())
+        .map_err(|err| ConfigFailure::Invalid(Invalid::OtherType(err.to_string())).into())
 }
 
 /// The part of a node that writes and watches the cluster-wide configuration.

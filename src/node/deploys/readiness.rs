@@ -95,9 +95,9 @@ impl Readiness {
 
     pub(crate) fn not_ready(&self) -> Option<NotReady> {
         Some(match self.missing_condition()? {
-            NotReady::NoPlan(why) => NotReady::NoPlan(why + &self.unreached_text()),
-            NotReady::NotMember(why) => NotReady::NotMember(why + &self.unreached_text()),
-            why => why,
+            NotReady::NoPlan(reason) => NotReady::NoPlan(reason + &self.unreached_text()),
+            NotReady::NotMember(reason) => NotReady::NotMember(reason + &self.unreached_text()),
+            reason => reason,
         })
     }
 
@@ -114,17 +114,17 @@ impl Readiness {
 
     /// Returns why a probe fails.
     pub(crate) fn check(&self, probe: Probe) -> Option<String> {
-        if let Some(why) = self.not_ready_text()
+        if let Some(reason) = self.not_ready_text()
             && !self.lacks_only_what_others_lack()
             && !(probe.arbiter_may_fail && (self.lacks_only_the_arbiter() || self.may_be_the_only_server()))
         {
-            return Some(why);
+            return Some(reason);
         }
 
         if probe.all_replicas {
             let runtime = self.cluster.runtime();
-            if let Err(why) = runtime.complete() {
-                return Some(why.to_string());
+            if let Err(reason) = runtime.complete() {
+                return Some(reason.to_string());
             }
             if let Some(obstacle) = failing_worker(runtime) {
                 return Some(obstacle.text);
@@ -163,8 +163,8 @@ impl Readiness {
 
     /// Returns the reason as text for people, with what has to happen first.
     pub(crate) fn not_ready_text(&self) -> Option<String> {
-        let why = self.not_ready()?;
-        if matches!(why, NotReady::NoPlan(_) | NotReady::NotMember(_) | NotReady::NoLease(_))
+        let reason = self.not_ready()?;
+        if matches!(reason, NotReady::NoPlan(_) | NotReady::NotMember(_) | NotReady::NoLease(_))
             && let Some(outage) = self.cluster.runtime().arbiter_outage()
         {
             return Some(outage + &self.unreached_text());
@@ -172,17 +172,17 @@ impl Readiness {
 
         let present = self.cluster.live_nodes().len();
         let wanted = self.config.min_nodes as usize;
-        Some(match why {
+        Some(match reason {
             NotReady::NoPlan(_) if present < wanted => {
                 let not_reached = self.unreached_text();
                 format!(
                     "no partitions exist yet: {present} of {wanted} nodes are present (--min-nodes {wanted}){not_reached}"
                 )
             }
-            NotReady::NoPlan(why) if self.config.create == CreatePolicy::Manual => {
-                format!("no partitions exist yet; create them with POST /partitions ({why})")
+            NotReady::NoPlan(reason) if self.config.create == CreatePolicy::Manual => {
+                format!("no partitions exist yet; create them with POST /partitions ({reason})")
             }
-            why => why.to_string(),
+            reason => reason.to_string(),
         })
     }
 

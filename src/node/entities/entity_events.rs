@@ -101,14 +101,14 @@ impl EventRequests {
         key: &str,
         after: Option<EventId>,
     ) -> BoxStream<'static, Result<Watched<Bytes>>> {
-        if let Err(why) = self.entities.check_entity(kind, key) {
-            return stream::iter([Err(why)]).boxed();
+        if let Err(err) = self.entities.check_entity(kind, key) {
+            return stream::iter([Err(err)]).boxed();
         }
         let pages = stream::unfold(Some((self.clone(), format!("{kind}/{key}"), after)), |next| async move {
             let (requests, id, after) = next?;
             let page = match requests.stopped.run_until_cancelled(requests.next_page(&id, after)).await {
                 None => return Some((vec![Err(Error::Stopped)], None)),
-                Some(Err(why)) => return Some((vec![Err(why)], Some((requests, id, after)))),
+                Some(Err(err)) => return Some((vec![Err(err)], Some((requests, id, after)))),
                 Some(Ok(page)) => page,
             };
             let missed = (Some(page.after) != after).then_some(Watched::Missed { id: page.after });
@@ -138,11 +138,11 @@ impl EventRequests {
                     begun = Instant::now();
                     pause = PAUSES.first;
                 }
-                Err(why) if begun.elapsed() >= SILENT_MAX => {
+                Err(err) if begun.elapsed() >= SILENT_MAX => {
                     self.partitions.check_served(|| {
                         self.partitions.partition_of(split_id(id).unwrap_or_default().1.as_bytes())
                     })?;
-                    return Err(why.into());
+                    return Err(err.into());
                 }
                 Err(_) => {
                     sleep(pause).await;
@@ -194,9 +194,9 @@ impl EventRequests {
         let partition = self
             .partitions
             .partition_of(key.as_bytes())
-            .map_err(|why| CallError::NoPartition(why.to_string()))?;
+            .map_err(|err| CallError::NoPartition(err.to_string()))?;
         let body =
-            encode(watch, Encoding::Positional).map_err(|why| CallError::Rejected(why.to_string().into()))?;
+            encode(watch, Encoding::Positional).map_err(|err| CallError::Rejected(err.to_string().into()))?;
         read_page(&router.call_partition(partition, WATCH, body, options).await?)
     }
 }
@@ -204,7 +204,7 @@ impl EventRequests {
 fn read_page(reply: &Bytes) -> Result<Arc<EventPage>, CallError> {
     decode(reply, Encoding::Positional)
         .map(Arc::new)
-        .map_err(|why| CallError::Rejected(why.to_string().into()))
+        .map_err(|err| CallError::Rejected(err.to_string().into()))
 }
 
 /// An item of [`EntityRef::watch`](crate::EntityRef::watch).

@@ -164,7 +164,7 @@ impl EntityClient {
                     async move { client.copies.copy_entity(read_record(&bytes)?, usize::MAX).await }
                 })
                 .boxed(),
-            Err(why) => stream::iter([Err(why)]).boxed(),
+            Err(err) => stream::iter([Err(err)]).boxed(),
         }
     }
 
@@ -219,6 +219,6 @@ impl EntityClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await?;
         decode(&reply, Encoding::Positional)
-            .map_err(|why| Error::refused(format!("the reply of {partition} cannot be read: {why}")))
+            .map_err(|err| Error::refused(format!("the reply of {partition} cannot be read: {err}")))
     }
 }

@@ -80,7 +80,7 @@ impl IndexClient {
                     match self.agreements.difference(find.index, &before, deadline).await {
                         Ok(None) => {}
                         Ok(Some(difference)) => findings = Findings::hindered(difference),
-                        Err(why) => findings = Findings::hindered(format!("its sample has failed: {why}")),
+                        Err(err) => findings = Findings::hindered(format!("its sample has failed: {err}")),
                     }
                 }
 
@@ -214,10 +214,10 @@ impl IndexClient {
             {
                 Ok(Some(findings)) => findings,
                 Ok(None) => Findings::hindered(OTHER_PROGRAM),
-                Err(why) if find.wanted == Wanted::Status => {
-                    Findings::hindered(format!("{partition} does not answer: {why}"))
+                Err(err) if find.wanted == Wanted::Status => {
+                    Findings::hindered(format!("{partition} does not answer: {err}"))
                 }
-                Err(why) => return Err(why),
+                Err(err) => return Err(err),
             };
             findings.count += counted;
             counted = findings.count;
@@ -249,7 +249,7 @@ impl IndexClient {
             return Ok(None);
         }
 
-        let unreadable = |why| Error::refused(format!("the reply of {partition} cannot be read: {why}"));
+        let unreadable = |reason| Error::refused(format!("the reply of {partition} cannot be read: {reason}"));
         decode(&reply?, Encoding::Positional).map(Some).map_err(unreadable)
     }
 }

@@ -173,7 +173,7 @@ impl Purges {
                     Err(Error::Call(failure)) if is_unknown_type(&failure.clone().into()) => {
                         report.left.push(format!("{partition}: its primary runs a version before 0.1.7"));
                     }
-                    Err(why) => report.left.push(format!("{partition}: {why}")),
+                    Err(err) => report.left.push(format!("{partition}: {err}")),
                 }
             }
         }
@@ -210,6 +210,6 @@ impl Purges {
     }
 }
 
-fn not_purged(why: &str) -> NodePurge {
-    NodePurge { left: vec![format!("all its files: {why}")], ..NodePurge::default() }
+fn not_purged(reason: &str) -> NodePurge {
+    NodePurge { left: vec![format!("all its files: {reason}")], ..NodePurge::default() }
 }

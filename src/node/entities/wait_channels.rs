@@ -139,9 +139,9 @@ impl WaitChannels {
     fn partition_of(&self, question: &Question) -> Result<PartitionId, CallError> {
         let (_, key) = question.entity().and_then(split_id).unwrap_or_default();
         let table = self.partitions.runtime().router().routing_table();
-        table.partition_of(GroupId::Users, key.as_bytes()).map_err(|why| match why {
+        table.partition_of(GroupId::Users, key.as_bytes()).map_err(|err| match err {
             RouteError::NoPlan => CallError::NotReady,
-            why => CallError::NoPartition(why.to_string()),
+            err => CallError::NoPartition(err.to_string()),
         })
     }
 
@@ -195,12 +195,12 @@ impl WaitChannels {
         request: impl Serialize,
     ) -> Result<R, CallError> {
         let body =
-            encode(&request, Encoding::Positional).map_err(|why| refused(format!("the wait {why}")))?;
+            encode(&request, Encoding::Positional).map_err(|err| refused(format!("the wait {err}")))?;
         let options = CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() };
         let reply =
             self.partitions.runtime().router().call_partition(partition, message, body, options).await?;
         codec::decode_body(&reply)
-            .map_err(|why| refused(format!("the reply to a wait cannot be read: {why}")))
+            .map_err(|err| refused(format!("the reply to a wait cannot be read: {err}")))
     }
 }
 

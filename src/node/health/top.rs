@@ -79,12 +79,12 @@ impl Tops {
                         *casts.entry(actor).or_default() += count;
                     }
                 }
-                Err(why) => top.nodes.push(TopNode {
+                Err(err) => top.nodes.push(TopNode {
                     node,
                     fullness: None,
                     per_second: None,
                     refused_per_second: None,
-                    error: Some(why),
+                    error: Some(err),
                 }),
             }
         }

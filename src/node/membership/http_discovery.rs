@@ -210,7 +210,7 @@ impl RequestContext {
         if let Some(token) = token {
             request = request.header("authorization", token);
         }
-        request.call().map_err(|why| describe_error(&why))
+        request.call().map_err(|err| describe_error(&err))
     }
 
     /// Requests the list of cluster ports.
@@ -278,9 +278,9 @@ fn describe_rejection(response: &mut Response<ureq::Body>) -> String {
 }
 
 /// Describes a request without a response.
-fn describe_error(why: &ureq::Error) -> String {
+fn describe_error(err: &ureq::Error) -> String {
     use std::io::ErrorKind;
-    match why {
+    match err {
         ureq::Error::HostNotFound => "the host name has no address".to_owned(),
         ureq::Error::ConnectionFailed => "the connection failed".to_owned(),
         ureq::Error::Timeout(ureq::Timeout::Resolve) => {

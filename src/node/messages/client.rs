@@ -110,7 +110,7 @@ impl MessageClient {
     ) -> Result<()> {
         let key = split_id(posted.to).unwrap_or_default().1.as_bytes();
         let body = encode(posted, Encoding::Positional)
-            .map_err(|why| Error::refused(format!("the message {why}")))?;
+            .map_err(|err| Error::refused(format!("the message {err}")))?;
         self.partitions.check_served(|| self.partitions.partition_of(key))?;
 
         let reply = match Forms::of(keyed, None) {
@@ -131,7 +131,7 @@ impl MessageClient {
 
         self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
         match reply {
-            Err(why) if is_unknown_type(&why) => Err(Error::refused(
+            Err(err) if is_unknown_type(&err) => Err(Error::refused(
                 "the entity's primary runs a version of tumen without sent messages; nothing changed; retry after the deploy",
             )),
             reply => Ok(reply.map(drop)?),
@@ -192,7 +192,7 @@ impl MessageClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await
         {
-            Err(why) if is_unknown_type(&why) => Ok(None),
+            Err(err) if is_unknown_type(&err) => Ok(None),
             reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::refused),
         }
     }
@@ -307,8 +307,8 @@ impl MessageClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await
         {
-            Err(why) if RejectReason::of(&why) == Some(RejectReason::NoSuchMessage) => Err(no_such_message(id)),
-            Err(why) if is_unknown_type(&why) => Err(needs_release()),
+            Err(err) if RejectReason::of(&err) == Some(RejectReason::NoSuchMessage) => Err(no_such_message(id)),
+            Err(err) if is_unknown_type(&err) => Err(needs_release()),
             reply => Ok(reply.map(drop)?),
         }
     }

@@ -106,7 +106,7 @@ impl NodeOrders {
                 }
                 Err(ConfigFailure::Call(CallError::NoQuorum)) => return Err(Error::NoLeader),
                 Err(ConfigFailure::Call(CallError::Timeout { .. })) => return Err(Error::NoAnswer),
-                Err(why) => return Err(why.into()),
+                Err(err) => return Err(err.into()),
             }
         }
     }
@@ -171,7 +171,7 @@ impl NodeOrders {
         let done = match self.cluster.request_leader(request, DRAIN_WITHIN).await {
             Ok(ClusterReply::Done { version }) => Ok(version),
             Ok(other) => Err(unexpected_answer(&other)),
-            Err(why) => Err(why),
+            Err(err) => Err(err),
         };
         audit::record_program_call(self.cluster.own_name(), &what, &done);
         done

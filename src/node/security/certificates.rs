@@ -40,7 +40,7 @@ async fn report_expiry(node: &Node, tls: &Tls) {
             Some(reason) == problem.as_ref() && at.elapsed() < REMIND_EVERY
         };
         if !logged.as_ref().is_some_and(is_logged) {
-            problem.iter().for_each(|why| tracing::error!(%why, "certificate must be replaced"));
+            problem.iter().for_each(|cause| tracing::error!(why = %cause, "certificate must be replaced"));
             logged = problem.clone().map(|reason| (reason, Instant::now()));
         }
         node.runtime().health().report_certificate(problem);
@@ -118,7 +118,7 @@ impl Reloader {
             return;
         }
 
-        match read.map_err(|why| why.to_string()) {
+        match read.map_err(|err| err.to_string()) {
             Ok(credentials) => {
                 let expiry = credentials.expiry.describe();
                 if self.tls.replace(credentials) {
@@ -127,10 +127,10 @@ impl Reloader {
                 self.loaded = Some(LoadedFiles { fingerprint, credentials: self.tls.credentials() });
                 self.logged = None;
             }
-            Err(why) if self.logged.as_ref() == Some(&why) => {}
-            Err(why) => {
-                tracing::error!(why, "certificate files are unusable, the former ones stay in force");
-                self.logged = Some(why);
+            Err(err) if self.logged.as_ref() == Some(&err) => {}
+            Err(err) => {
+                tracing::error!(why = err, "certificate files are unusable, the former ones stay in force");
+                self.logged = Some(err);
             }
         }
     }

@@ -86,7 +86,7 @@ impl ExchangeGate {
         };
 
         let missing: Vec<&str> = missing.iter().map(NodeName::as_str).collect();
-        let why = if missing.is_empty() {
+        let reason = if missing.is_empty() {
             "it has not joined a cluster".to_owned()
         } else {
             format!("{} did not answer", missing.join(", "))
@@ -94,7 +94,7 @@ impl ExchangeGate {
         Err(Error::passing(
             "timeout",
             format!(
-                "not all nodes know this node's subscriptions and members after {within:?}, because {why}; they stay in force; wait again, or continue"
+                "not all nodes know this node's subscriptions and members after {within:?}, because {reason}; they stay in force; wait again, or continue"
             ),
         ))
     }
@@ -162,7 +162,7 @@ fn to_event<T: DeserializeOwned>(event: SubscriptionEvent) -> TopicEvent<T> {
     match event {
         SubscriptionEvent::Message(message) => match decode(topic_traces::unwrap(&message.body)) {
             Ok(value) => TopicEvent::Said { from: message.publisher.clone(), value },
-            Err(why) => TopicEvent::Unreadable { from: message.publisher.clone(), why },
+            Err(err) => TopicEvent::Unreadable { from: message.publisher.clone(), why: err },
         },
         SubscriptionEvent::Missed { publisher, count } => TopicEvent::Missed { from: publisher, count },
         SubscriptionEvent::Overflowed { count } => TopicEvent::Lagged(count),
@@ -172,15 +172,15 @@ fn to_event<T: DeserializeOwned>(event: SubscriptionEvent) -> TopicEvent<T> {
 /// Decodes a message. Rust publishers send frames. HTTP clients send JSON, which never begins like a frame.
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     if body.starts_with(b"tm") {
-        codec::decode_value(body, MESSAGE_LEN_MAX).map_err(|why| why.to_string())
+        codec::decode_value(body, MESSAGE_LEN_MAX).map_err(|err| err.to_string())
     } else {
-        serde_json::from_slice(body).map_err(|why| why.to_string())
+        serde_json::from_slice(body).map_err(|err| err.to_string())
     }
 }
 
 pub(crate) fn encode_value<T: Serialize>(value: &T, encoding: Encoding) -> Result<Bytes> {
-    codec::try_pack_in(encoding, value, MESSAGE_LEN_MAX - codec::HEADER_LEN).map_err(|why| {
-        Error::Topic(format!("the message cannot be encoded: {why} (at most {MESSAGE_LEN_MAX} bytes)"))
+    codec::try_pack_in(encoding, value, MESSAGE_LEN_MAX - codec::HEADER_LEN).map_err(|err| {
+        Error::Topic(format!("the message cannot be encoded: {err} (at most {MESSAGE_LEN_MAX} bytes)"))
     })
 }
 
@@ -188,8 +188,8 @@ pub(crate) fn parse_name(name: &str) -> Result<topics::Topic> {
     topics::Topic::new(name).map_err(topic_error)
 }
 
-pub(crate) fn topic_error(why: PublishError) -> Error {
-    Error::Topic(why.to_string())
+pub(crate) fn topic_error(err: PublishError) -> Error {
+    Error::Topic(err.to_string())
 }
 
 impl<T> fmt::Debug for TopicSubscription<T> {

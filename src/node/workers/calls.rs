@@ -328,8 +328,8 @@ impl ReplyBody {
     }
 
     #[cold]
-    fn unreadable(&self, why: &encoding::Error) -> Error {
-        Error::failed(format!("the reply to {:?} cannot be read: {why}", self.message_name))
+    fn unreadable(&self, err: &encoding::Error) -> Error {
+        Error::failed(format!("the reply to {:?} cannot be read: {err}", self.message_name))
     }
 }
 
@@ -337,12 +337,12 @@ impl ReplyBody {
 #[inline]
 pub(crate) fn read_reply<R: DeserializeOwned>(reply: Result<ReplyBody>) -> Result<R> {
     let reply = reply?;
-    decode(&reply.bytes, reply.encoding).map_err(|why| reply.unreadable(&why))
+    decode(&reply.bytes, reply.encoding).map_err(|err| reply.unreadable(&err))
 }
 
 /// As [`read_reply`], for a reply that certainly has field names.
 #[inline]
 pub(crate) fn read_named_reply<R: DeserializeOwned>(reply: Result<ReplyBody>) -> Result<R> {
     let reply = reply?;
-    encoding::decode(&reply.bytes).map_err(|why| reply.unreadable(&why))
+    encoding::decode(&reply.bytes).map_err(|err| reply.unreadable(&err))
 }

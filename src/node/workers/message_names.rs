@@ -172,9 +172,9 @@ pub(crate) fn is_unknown_type(error: &CallError) -> bool {
 /// Puts the message's name into the rejection of an unknown type. The receiver knows only its id.
 #[cold]
 pub(crate) fn with_message_name(error: CallError, name: &str) -> CallError {
-    let CallError::Rejected(why) = &error else { return error };
+    let CallError::Rejected(reason) = &error else { return error };
     let Some(id) = RejectReason::unknown_type(&error) else { return error };
-    let named = why.text.replace(&id.to_string(), name);
+    let named = reason.text.replace(&id.to_string(), name);
     RejectReason::Other.error(format!(
         "{named}; if the receiver has this type under a former name, return that name from \
          Message::name (docs/guide/new-versions.md)"

@@ -200,15 +200,15 @@ impl Exploration {
     async fn report_of(self, seed: u64) -> Result<(), String> {
         let run = move || {
             let journal = Arc::new(Journal::default());
-            self.run_on_thread(seed, &journal).map_err(|why| {
+            self.run_on_thread(seed, &journal).map_err(|err| {
                 format!(
-                    "seed {seed} has failed: {why}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}"
+                    "seed {seed} has failed: {err}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}"
                 )
             })
         };
 
         let Ok(runtime) = Handle::try_current() else { return run() };
-        runtime.spawn_blocking(run).await.unwrap_or_else(|why| Err(format!("seed {seed} did not run: {why}")))
+        runtime.spawn_blocking(run).await.unwrap_or_else(|err| Err(format!("seed {seed} did not run: {err}")))
     }
 
     /// With a thread and a runtime of its own, a seed runs the same after other seeds as alone.
@@ -218,7 +218,7 @@ impl Exploration {
         let own_journal = Arc::clone(journal);
         let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_LEN);
         let started = thread.spawn(move || drop(done.send(exploration.run_seed(seed, &own_journal))));
-        started.map_err(|why| format!("its thread did not start: {why}"))?;
+        started.map_err(|reason| format!("its thread did not start: {reason}"))?;
 
         let mut reached = None;
         loop {
@@ -228,9 +228,9 @@ impl Exploration {
                 Err(RecvTimeoutError::Timeout) => {}
             }
             if reached.replace(journal.time()) == reached && self.within != Duration::MAX {
-                let why = "the virtual time stands still; a loop never sleeps, or code blocks the thread";
-                journal.fail(why.to_owned());
-                return Err(why.to_owned());
+                let reason = "the virtual time stands still; a loop never sleeps, or code blocks the thread";
+                journal.fail(reason.to_owned());
+                return Err(reason.to_owned());
             }
         }
     }
@@ -241,7 +241,7 @@ impl Exploration {
         let own_journal = Arc::clone(journal);
         builder.on_thread_start(move || own_journal.watch_panics());
         let runtime = builder.enable_all().start_paused(true).build();
-        let runtime = runtime.map_err(|why| format!("its runtime did not start: {why}"))?;
+        let runtime = runtime.map_err(|err| format!("its runtime did not start: {err}"))?;
 
         let _watching = journal.watch_thread(self.allows_panics);
         let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(self.run_cluster(seed, journal))));

@@ -30,7 +30,7 @@ impl TestCluster {
     pub async fn assert_indexes(&self) {
         self.wait_for_indexes().await;
         let checks = self.any_node().admin().verify_indexes().await;
-        for check in checks.unwrap_or_else(|why| panic!("the indexes cannot be verified: {why}")) {
+        for check in checks.unwrap_or_else(|err| panic!("the indexes cannot be verified: {err}")) {
             assert!(check.wrong == 0, "an index differs from the states: {check:?}");
             assert!(check.unchecked == 0, "an index was not checked in all partitions: {check:?}");
         }

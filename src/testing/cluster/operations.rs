@@ -102,7 +102,7 @@ impl TestCluster {
         if is_running && self.disk(number).is_some() {
             let name = self.node(number).name().clone();
             let left = self.any_node().admin().drain_node(name, true).await;
-            left.unwrap_or_else(|why| panic!("node-{number} did not leave: {why}"));
+            left.unwrap_or_else(|err| panic!("node-{number} did not leave: {err}"));
         }
         self.stop(number).await;
     }
@@ -200,11 +200,11 @@ impl TestCluster {
         let node = self.node(number);
 
         self.note(format_args!("drain {number}"));
-        node.admin().drain().await.unwrap_or_else(|why| panic!("node-{number} was not drained: {why}"));
+        node.admin().drain().await.unwrap_or_else(|err| panic!("node-{number} was not drained: {err}"));
 
         self.note(format_args!("undrain {number}"));
         let undrained = node.admin().undrain_node(node.name()).await;
-        undrained.unwrap_or_else(|why| panic!("node-{number} stays drained: {why}"));
+        undrained.unwrap_or_else(|err| panic!("node-{number} stays drained: {err}"));
         self.settle().await;
     }
 
@@ -224,7 +224,7 @@ impl TestCluster {
     async fn resize(&self, set: &ShardSet, count: u32) {
         self.note(format_args!("resize {} to {count}", set.name));
         let resized = self.any_node().admin().resize(&set.name, count).await;
-        resized.unwrap_or_else(|why| panic!("the set {} was not resized: {why}", set.name));
+        resized.unwrap_or_else(|err| panic!("the set {} was not resized: {err}", set.name));
         self.settle().await;
     }
 

@@ -45,21 +45,21 @@ pub(super) fn read(expression: &str) -> Result<Reading, CronError> {
     split.extend(fields.get(CYCLES.len()).map(|years| (*years).to_owned()));
     let plain = parser().build().parse(&split.join(" "))?;
 
-    if let Some(why) = overlong_step(&fields) {
-        return Ok(Reading { cron: plain, remark: Some(Remark::Refused(why)) });
+    if let Some(reason) = overlong_step(&fields) {
+        return Ok(Reading { cron: plain, remark: Some(Remark::Refused(reason)) });
     }
 
     // Quartz has six or seven fields, and needs a `?` as the day of the month if a day of the week is given.
     let has_question_mark = fields[DAY] == "?";
     if (count == 7 || count == 6 && has_question_mark)
-        && let Some(why) = two_numberings(fields[WEEKDAY])
+        && let Some(reason) = two_numberings(fields[WEEKDAY])
     {
         if count == 6 {
             // Spring has this form too, and counts as Vixie cron does.
-            return Ok(Reading { cron: plain, remark: Some(Remark::Doubtful(why)) });
+            return Ok(Reading { cron: plain, remark: Some(Remark::Doubtful(reason)) });
         }
         if !has_question_mark {
-            return Ok(Reading { cron: plain, remark: Some(Remark::Refused(why)) });
+            return Ok(Reading { cron: plain, remark: Some(Remark::Refused(reason)) });
         }
         fields[WEEKDAY].clone_into(&mut split[WEEKDAY]);
         let cron = parser().alternative_weekdays(true).build().parse(&split.join(" "))?;
@@ -113,7 +113,7 @@ fn combine_days(either: Cron, both: Cron, day: &str, weekday: &str) -> Reading {
     }
 
     let has_star = begins_with_star(day, &["1"]) || begins_with_star(weekday, &["0", "SUN"]);
-    let why = if has_star && both_days == Days::NONE {
+    let reason = if has_star && both_days == Days::NONE {
         format!("no day matches both {day} and {weekday}; for days that match either, set two schedules")
     } else if has_star {
         return Reading { cron: both, remark: Some(Remark::Changed("a day must match both day fields")) };
@@ -125,7 +125,7 @@ fn combine_days(either: Cron, both: Cron, day: &str, weekday: &str) -> Reading {
     } else {
         return Reading { cron: either, remark: None };
     };
-    Reading { cron: either, remark: Some(Remark::Refused(why)) }
+    Reading { cron: either, remark: Some(Remark::Refused(reason)) }
 }
 
 /// A step from the field's first value, such as `1/2`, is another spelling of `*/2`.

@@ -86,7 +86,7 @@ fn an_expression_with_one_meaning_has_the_plain_reading() {
 #[test]
 fn two_meanings_are_both_shown_and_the_plain_one_stays_available() {
     let both = "2-6 is TUE,WED,THU,FRI,SAT if Sunday is 0, and MON,TUE,WED,THU,FRI in Quartz";
-    assert!(matches!(remark("0 0 12 ? * 2-6"), Some(Remark::Doubtful(why)) if why.contains(both)));
+    assert!(matches!(remark("0 0 12 ? * 2-6"), Some(Remark::Doubtful(reason)) if reason.contains(both)));
     assert_eq!(days("0 0 12 ? * 2-6"), "Fri1 Sat2 Tue5 Wed6 Thu7 Fri8");
 
     for (expression, cause, plain) in [
@@ -98,8 +98,8 @@ fn two_meanings_are_both_shown_and_the_plain_one_stays_available() {
         ("*/90 9 * * *", "once in 60, not once in 90", "Fri1 Sat2 Sun3"),
         ("0 0/36 * * *", "once in 24, not once in 36", "Fri1 Sat2 Sun3"),
     ] {
-        let why = CronTimes::parse(expression).unwrap().check_unambiguous().unwrap_err().to_string();
-        assert!(why.contains(cause), "{why}");
+        let reason = CronTimes::parse(expression).unwrap().check_unambiguous().unwrap_err().to_string();
+        assert!(reason.contains(cause), "{reason}");
         assert_eq!(runs(expression, 3, "%a%-d"), plain, "{expression}");
     }
 }

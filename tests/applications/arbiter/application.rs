@@ -125,7 +125,7 @@ pub(crate) async fn replaced_within(cluster: &TestCluster, fence: u64, limit: Du
 }
 
 pub(crate) async fn draw(cluster: &TestCluster, name: &str) -> u64 {
-    cluster.any_node().child::<Job>(name).draw().await.unwrap_or_else(|why| panic!("{name}: {why}"))
+    cluster.any_node().child::<Job>(name).draw().await.unwrap_or_else(|err| panic!("{name}: {err}"))
 }
 
 #[track_caller]

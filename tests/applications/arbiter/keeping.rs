@@ -98,7 +98,7 @@ pub(super) async fn start_again(cluster: &TestCluster) -> usize {
 }
 
 async fn add(cluster: &TestCluster, name: &str) -> u64 {
-    cluster.any_node().child::<Tally>(name).add().await.unwrap_or_else(|why| panic!("{name}: {why}"))
+    cluster.any_node().child::<Tally>(name).add().await.unwrap_or_else(|err| panic!("{name}: {err}"))
 }
 
 /// Returns bytes that don't compress.
@@ -196,7 +196,7 @@ async fn founders_that_die_during_the_restore_leave_the_copy_whole() {
     let drawn = loop {
         match node.child::<Job>("child").draw().await {
             Ok(drawn) => break drawn,
-            Err(why) => assert!(why.code() != "not_found" && begun.elapsed() < 5 * WINDOW, "{why}"),
+            Err(err) => assert!(err.code() != "not_found" && begun.elapsed() < 5 * WINDOW, "{err}"),
         }
         sleep(BEAT / 5).await;
     };

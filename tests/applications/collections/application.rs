@@ -217,7 +217,7 @@ pub(crate) async fn run_client(
             let node = cluster.node(cluster.random(nodes));
             let options = CallOptions { idempotency_key, ..node.call_options() };
             match node.entity::<Shelf>(name).call_with(Run(steps.clone(), end), options).await {
-                Err(why) if !why.to_string().contains("as ordered") => sleep(SECOND / 10).await,
+                Err(err) if !err.to_string().contains("as ordered") => sleep(SECOND / 10).await,
                 reply => break reply.ok(),
             }
         };

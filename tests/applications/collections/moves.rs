@@ -183,8 +183,8 @@ async fn refused_of(cases: impl Iterator<Item = Case>, job: fn(u64) -> Value) ->
     let mut refused = Vec::new();
     for (key, (case, model)) in &mut all {
         for moves in &case.calls {
-            if let Err(why) = call(*key, moves).await {
-                assert_fails::<()>(Err(why), "unclear");
+            if let Err(err) = call(*key, moves).await {
+                assert_fails::<()>(Err(err), "unclear");
                 refused.push(format!("{case:?}"));
                 break;
             }
@@ -197,8 +197,8 @@ async fn refused_of(cases: impl Iterator<Item = Case>, job: fn(u64) -> Value) ->
         let found = cluster.node(0).entities::<Yard<NewJob>>().get(&key.to_string()).await;
         let found = json!(
             found
-                .map_err(|why| why.to_string())
-                .and_then(|it| serde_json::to_value(it).map_err(|why| why.to_string()))
+                .map_err(|err| err.to_string())
+                .and_then(|it| serde_json::to_value(it).map_err(|err| err.to_string()))
         );
         wrong.extend((found["Ok"] != json!(model)).then(|| format!("{case:?}: {found}")));
     }

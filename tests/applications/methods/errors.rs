@@ -165,7 +165,7 @@ async fn the_question_mark_converts_every_error() -> Result<()> {
     assert!(matches!(own, BankError::BadRate(_)) && own.to_string() == "{that} is no rate", "{own:?}");
     let ordinary = account.deposit("three".into(), "1".into()).await.unwrap_err();
     assert!(
-        matches!(&ordinary, BankError::Tumen(Error::Call(CallError::WorkerFailed(why))) if why.contains("invalid digit")),
+        matches!(&ordinary, BankError::Tumen(Error::Call(CallError::WorkerFailed(reason))) if reason.contains("invalid digit")),
         "{ordinary:?}"
     );
     assert_eq!(account.state().await?, (0, 0));

@@ -9,11 +9,11 @@ fn large(to: &str) -> Pass {
 /// Sends large notes until one is rejected, and returns the number that were accepted.
 async fn fill(cluster: &TestCluster, from: &str, to: &str) -> usize {
     for sent in 0..40 {
-        if let Err(why) = desk(cluster, from).call(large(to)).await {
+        if let Err(err) = desk(cluster, from).call(large(to)).await {
             assert_eq!(
-                (why.code(), why.changed(), why.is_safe_to_retry()),
+                (err.code(), err.changed(), err.is_safe_to_retry()),
                 ("backlog_full", Some(false), true),
-                "{why}"
+                "{err}"
             );
             return sent;
         }

@@ -207,8 +207,8 @@ async fn the_set_waits_until_all_members_know_its_mapping() {
         cluster.restart(number).await;
         sleep(10 * SECOND).await;
     }
-    let why = reason(&cluster, 0, "actor_fails_to_start").unwrap();
-    assert!(why.contains("needs tumen 0.1.9 on all nodes; upgrade node-2 first"), "{why}");
+    let cause = reason(&cluster, 0, "actor_fails_to_start").unwrap();
+    assert!(cause.contains("needs tumen 0.1.9 on all nodes; upgrade node-2 first"), "{cause}");
     let key = shards::key_of(&Name::new("orders").unwrap());
     assert_eq!(cluster.node(0).runtime().names().table().meta(&key), None);
 

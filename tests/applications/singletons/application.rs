@@ -143,7 +143,7 @@ impl Version {
 }
 
 pub(crate) async fn draw(cluster: &TestCluster, name: &str) -> u64 {
-    cluster.any_node().child::<Tickets>(name).draw().await.unwrap_or_else(|why| panic!("{name}: {why}"))
+    cluster.any_node().child::<Tickets>(name).draw().await.unwrap_or_else(|err| panic!("{name}: {err}"))
 }
 
 pub(crate) async fn url(cluster: &TestCluster, name: &str) -> String {

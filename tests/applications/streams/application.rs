@@ -48,9 +48,9 @@ pub(super) async fn read(mut numbers: ReplyStream<u64>) -> (u64, Result<()>) {
     loop {
         match tokio::time::timeout(Duration::from_secs(8), numbers.next()).await.unwrap() {
             Some(Ok(number)) => assert_eq!(number, len),
-            Some(Err(why)) => {
+            Some(Err(reason)) => {
                 assert!(numbers.next().await.is_none());
-                return (len, Err(why));
+                return (len, Err(reason));
             }
             None => return (len, Ok(())),
         }

@@ -51,7 +51,7 @@ async fn a_change_that_panics_on_one_replica_counts_once_on_all() {
         APPLIES_LEFT.set(Some(applies));
         assert_eq!(node.call("k", Add(1, Act::Nothing)).await.unwrap(), 1);
         let is_broken = |number: &usize| {
-            cluster.node(*number).not_ready().is_some_and(|why| why.to_string().contains("halfway"))
+            cluster.node(*number).not_ready().is_some_and(|reason| reason.to_string().contains("halfway"))
         };
         until("a node names the panic", || (0..3).any(|number| is_broken(&number))).await;
         assert_eq!(node.call("k", Add(1, Act::Nothing)).await.unwrap(), 2);

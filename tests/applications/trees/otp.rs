@@ -93,7 +93,7 @@ async fn a_child_that_cannot_restart_is_counted_explained_and_terminated() {
         sleep(SECOND).await;
 
         let error = node.call_name("a", Stop).await.unwrap_err();
-        assert!(matches!(&error, Error::NotRunning(why) if why.contains(state)), "{error:?}");
+        assert!(matches!(&error, Error::NotRunning(reason) if reason.contains(state)), "{error:?}");
         let counts = node.count_children();
         assert_eq!((counts.children, counts.running), (1, 0));
 

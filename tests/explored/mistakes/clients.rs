@@ -99,7 +99,7 @@ pub(super) fn timeout_taken_for_failure(twin: Twin) -> Exploration {
         for _ in 0..DEPOSITS {
             match account.deposit().await {
                 Ok(()) => confirmed += 1,
-                Err(why) if twin == Twin::Correct && why.changed() != Some(false) => unknown += 1,
+                Err(err) if twin == Twin::Correct && err.changed() != Some(false) => unknown += 1,
                 Err(_) => {}
             }
             sleep(SECOND / 10).await;

@@ -62,7 +62,7 @@ fn check_machine() {
     let problem = match unshare().args(["sh", "-ec", script]).output() {
         Ok(output) if output.status.success() => return,
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
-        Err(why) => format!("unshare: {why}"),
+        Err(err) => format!("unshare: {err}"),
     };
     panic!(
         "this machine cannot give nodes hosts of their own, so nothing was tested: {}\nIt needs Linux, root or user \

@@ -139,10 +139,10 @@ impl Office {
     /// in a crash.
     pub(super) fn call_once(&mut self, key: &str, method: &str, body: &Json) {
         self.wait(method, |office| match office.call(key, method, body) {
-            Err(why)
-                if serde_json::from_str::<Json>(&why).is_ok_and(|it| it["error"]["changed"] == false) =>
+            Err(err)
+                if serde_json::from_str::<Json>(&err).is_ok_and(|it| it["error"]["changed"] == false) =>
             {
-                Err(why)
+                Err(err)
             }
             _ => Ok(()),
         });

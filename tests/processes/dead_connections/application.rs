@@ -156,7 +156,7 @@ async fn round(node: Node, Path((work, len)): Path<(Work, usize)>) -> Result<()>
             }
         }
         Work::Topics => ping(&node, number).await?,
-        Work::Transfers => transfer(&node, len).await.map_err(|why| Error::failed(why.to_string()))?,
+        Work::Transfers => transfer(&node, len).await.map_err(|err| Error::failed(err.to_string()))?,
     }
     Ok(())
 }

@@ -85,8 +85,8 @@ impl Outcome {
             .filter(|(work, _)| matches!(work, Work::Calls | Work::Writes | Work::SlowWrites));
         // A lease expires before its connection is replaced.
         let may_carry_lease = matches!(self.lane, Lane::Control | Lane::Bypass);
-        let unexpected = repeatable.filter(|(_, why)| !(may_carry_lease && why.contains(r#""no_quorum""#)));
-        problems.extend(unexpected.map(|(work, why)| format!("{work:?} failed: {why}")));
+        let unexpected = repeatable.filter(|(_, reason)| !(may_carry_lease && reason.contains(r#""no_quorum""#)));
+        problems.extend(unexpected.map(|(work, reason)| format!("{work:?} failed: {reason}")));
         problems.dedup();
         problems
     }
@@ -279,7 +279,7 @@ impl Trial {
 
             let is_over = clients.is_over.get().is_some();
             let result = self.request(node, &format!("/round/{work:?}/{len}"));
-            clients.failures.lock().unwrap().extend(result.clone().err().map(|why| (work, why)));
+            clients.failures.lock().unwrap().extend(result.clone().err().map(|reason| (work, reason)));
             let since_fault = clients.fault_at.get().map(Instant::elapsed);
             if since_fault > Some(GIVEN_UP_AFTER) {
                 break;

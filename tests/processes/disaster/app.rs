@@ -163,7 +163,7 @@ pub(super) fn run() {
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(std::result::Result::ok) {
                 let answer = runtime.block_on(answer(&asked, &line));
-                println!("=> {}", answer.unwrap_or_else(|why| why.to_string()).replace('\n', " "));
+                println!("=> {}", answer.unwrap_or_else(|err| err.to_string()).replace('\n', " "));
             }
             // The end of stdin means that the test is over.
             std::process::exit(0);
@@ -176,7 +176,7 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let account = |key: &str| node.entity::<Account>(key);
     Ok(match words[..] {
-        ["ready"] => node.not_ready().map_or_else(|| "ready".to_owned(), |why| why.to_string()),
+        ["ready"] => node.not_ready().map_or_else(|| "ready".to_owned(), |reason| reason.to_string()),
         ["deposit", key, once_for] => account(key).once_for(once_for)?.deposit(1).await?.to_string(),
         ["pay-in", key, amount] => account(key).deposit(amount.parse().unwrap()).await?.to_string(),
         ["transfer", key, to, amount] => {

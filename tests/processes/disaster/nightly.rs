@@ -23,7 +23,7 @@ struct Host<'a> {
 impl Host<'_> {
     /// Runs one command line as the unit would, and returns its errors if it fails.
     fn run(&self, line: &str) -> Result<(), String> {
-        let output = self.command(line).output().unwrap_or_else(|why| panic!("{line} can't start: {why}"));
+        let output = self.command(line).output().unwrap_or_else(|err| panic!("{line} can't start: {err}"));
         if !output.status.success() {
             return Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)));
         }

@@ -197,7 +197,7 @@ async fn answer<I: Item>(node: &Node, line: &str) -> String {
     let number = |at: usize| words[at].parse::<u64>().unwrap();
     match words[0] {
         "ready" => {
-            node.not_ready().map_or_else(|| "ready".to_owned(), |why| why.to_string().replace('\n', " "))
+            node.not_ready().map_or_else(|| "ready".to_owned(), |reason| reason.to_string().replace('\n', " "))
         }
         "add" => add::<I>(node, number(1), number(2)).await,
         "get" => add::<I>(node, number(1), 0).await,
@@ -222,7 +222,7 @@ async fn answer<I: Item>(node: &Node, line: &str) -> String {
 async fn add<I: Item>(node: &Node, key: u64, count: u64) -> String {
     match node.call(key.to_string(), I::ask(key, count)).await {
         Ok(total) => format!("total {total}"),
-        Err(why) if why.changed() == Some(false) => format!("unchanged: {why}").replace('\n', " "),
-        Err(why) => format!("unknown: {why}").replace('\n', " "),
+        Err(err) if err.changed() == Some(false) => format!("unchanged: {err}").replace('\n', " "),
+        Err(err) => format!("unknown: {err}").replace('\n', " "),
     }
 }

@@ -174,8 +174,8 @@ impl<'a> Client<'a> {
         let outcome = outcome(answer);
         let printed = match &outcome {
             Outcome::Answered(answer) => answer.status.to_string(),
-            Outcome::Refused(why) => format!("refused ({why})"),
-            Outcome::Unknown(why) => format!("unknown ({why})"),
+            Outcome::Refused(reason) => format!("refused ({reason})"),
+            Outcome::Unknown(reason) => format!("unknown ({reason})"),
         };
         if matches!(outcome, Outcome::Answered(_)) {
             self.summary.slowest_ms = self.summary.slowest_ms.max(begun.elapsed().as_millis() as u64);
@@ -189,7 +189,7 @@ fn outcome(answer: Result<wire::Answer, Lost>) -> Outcome {
     let answer = match answer {
         Ok(answer) => answer,
         Err(Lost::Unsent) => return Outcome::Refused("unsent".into()),
-        Err(Lost::Sent(why)) => return Outcome::Unknown(why),
+        Err(Lost::Sent(reason)) => return Outcome::Unknown(reason),
     };
     let summary: Json = serde_json::from_slice(&answer.body).unwrap_or_default();
     let code = summary["error"]["code"].as_str().unwrap_or("no code").to_owned();

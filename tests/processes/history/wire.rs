@@ -61,7 +61,7 @@ impl Wire {
                 BufReader::new(stream)
             }
         };
-        let lost = |why: std::io::Error| Lost::Sent(why.to_string());
+        let lost = |err: std::io::Error| Lost::Sent(err.to_string());
         stream.get_ref().set_write_timeout(Some(within)).map_err(lost)?;
         let own = &self.headers;
         let len = body.len();
@@ -81,7 +81,7 @@ fn is_open(stream: &BufReader<TcpStream>) -> bool {
         socket.set_nonblocking(true)?;
         let peeked = socket.peek(&mut [0]);
         socket.set_nonblocking(false)?;
-        Ok::<_, std::io::Error>(peeked.is_err_and(|why| why.kind() == std::io::ErrorKind::WouldBlock))
+        Ok::<_, std::io::Error>(peeked.is_err_and(|err| err.kind() == std::io::ErrorKind::WouldBlock))
     };
     stream.buffer().is_empty() && quiet().unwrap_or(false)
 }
@@ -123,6 +123,6 @@ fn wait(stream: &BufReader<TcpStream>, until: Instant) -> std::io::Result<()> {
     stream.get_ref().set_read_timeout(Some(left.max(Duration::from_millis(1))))
 }
 
-fn broken(why: &str) -> std::io::Error {
-    std::io::Error::other(why.to_owned())
+fn broken(reason: &str) -> std::io::Error {
+    std::io::Error::other(reason.to_owned())
 }

@@ -36,10 +36,10 @@ fn prepare(pods: usize, seed: &str) -> (Cluster, NameServer) {
     (cluster, names)
 }
 
-fn wait_until_unready(cluster: &Cluster, number: usize, why: &str) {
+fn wait_until_unready(cluster: &Cluster, number: usize, reason: &str) {
     wait_until("the pod says what it waits for", PATIENCE, || {
         let ready = cluster.http.get(&cluster.node(number).http, "/ready")?;
-        check(ready.text().contains(why), || ready.text())
+        check(ready.text().contains(reason), || ready.text())
     });
 }
 

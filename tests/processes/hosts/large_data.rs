@@ -53,8 +53,8 @@ impl Clients {
                 [] => self.agent.run(request.body(()).unwrap()),
                 _ => self.agent.run(request.body(body).unwrap()),
             };
-            let mut response = response.map_err(|why| why.to_string())?;
-            let body = response.body_mut().read_to_vec().map_err(|why| why.to_string())?;
+            let mut response = response.map_err(|err| err.to_string())?;
+            let body = response.body_mut().read_to_vec().map_err(|err| err.to_string())?;
             let status = response.status().as_u16();
             check(statuses.contains(&status), || format!("{status} {}", String::from_utf8_lossy(&body)))?;
             Ok::<_, String>(body)

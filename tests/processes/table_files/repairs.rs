@@ -64,11 +64,11 @@ fn wait_for_success(cluster: &Cluster, command: &str) {
     wait_until(command, PATIENCE, || run(cluster, 0, command));
 }
 
-fn assert_loss_refused(cluster: &Cluster, why: &str) {
+fn assert_loss_refused(cluster: &Cluster, reason: &str) {
     // An election can cause a rejection too.
-    wait_until(why, PATIENCE, || {
+    wait_until(reason, PATIENCE, || {
         let printed = run(cluster, 0, "partition accept-loss partition-0 --yes").unwrap_err();
-        check(printed.contains(why), || printed.clone())
+        check(printed.contains(reason), || printed.clone())
     });
 }
 

@@ -179,7 +179,7 @@ pub fn run() {
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(std::result::Result::ok) {
                 let answer = runtime.block_on(answer(&asked, &line));
-                println!("=> {}", answer.unwrap_or_else(|why| why.to_string()).replace('\n', " "));
+                println!("=> {}", answer.unwrap_or_else(|err| err.to_string()).replace('\n', " "));
             }
             // The end of stdin means that the test is over.
             std::process::exit(0);
@@ -210,7 +210,7 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| words[at].parse::<u64>().unwrap();
     Ok(match words[0] {
-        "ready" => node.not_ready().map_or_else(|| "ready".to_owned(), |why| why.to_string()),
+        "ready" => node.not_ready().map_or_else(|| "ready".to_owned(), |reason| reason.to_string()),
         // Writes the given number of values and carts.
         "fill" => {
             let puts = stream::iter(0..number(1)).map(|number| async move {

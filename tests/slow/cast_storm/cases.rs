@@ -61,8 +61,8 @@ impl Way {
     /// Casts the note until it is rejected, and returns the number of accepted casts.
     fn fill(&self, note: &Note) -> usize {
         for accepted in 0..2 * LIMIT {
-            if let Err(why) = self.target.cast(&self.node, &self.key, note.clone()) {
-                assert_eq!(why.code(), "overloaded", "{:?}: {why}", self.target);
+            if let Err(err) = self.target.cast(&self.node, &self.key, note.clone()) {
+                assert_eq!(err.code(), "overloaded", "{:?}: {err}", self.target);
                 return accepted;
             }
         }
@@ -163,9 +163,9 @@ async fn local_calls_to_a_hanging_actor_end_at_their_own_deadlines() {
     let call = async |way: &Way, millis: u32| {
         let within = millis * MILLI;
         let begun = Instant::now();
-        let why = way.call(0, Act::Wait(HOUR), within).await.unwrap_err();
+        let reason = way.call(0, Act::Wait(HOUR), within).await.unwrap_err();
         let took = begun.elapsed();
-        assert_eq!(why.code(), "timeout", "{:?}: {why}", way.target);
+        assert_eq!(reason.code(), "timeout", "{:?}: {reason}", way.target);
         assert!((within..within + 25 * MILLI).contains(&took), "{:?}: {took:?} for {within:?}", way.target);
     };
     let hang = async |target| {

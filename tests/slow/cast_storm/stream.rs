@@ -122,7 +122,7 @@ impl Stream {
         let number = note.number;
         let result = match self.target.call(&self.node, &self.key, note, within).await {
             Ok(()) => Answer::CallSucceeded,
-            Err(why) if why.changed() == Some(false) && act != Act::Reject => Answer::NotSent,
+            Err(err) if err.changed() == Some(false) && act != Act::Reject => Answer::NotSent,
             Err(_) => Answer::Unknown,
         };
         self.sent.borrow_mut()[number].result = result;

@@ -69,9 +69,9 @@ async fn restore(cluster: &TestCluster, lines: &[&str]) {
     let (_, json) = http(cluster, 0, "POST /restore", &[], r#"{"backup": "monday"}"#).await;
     let id = serde_json::from_str::<Value>(&json).unwrap()["id"].as_u64().unwrap();
     let write = async |line: &&str| {
-        let (status, why) =
+        let (status, reason) =
             http(cluster, 0, &format!("POST /backup/kinds/tumen.entities?restore={id}"), &[], line).await;
-        assert_eq!(status, 200, "{why}");
+        assert_eq!(status, 200, "{reason}");
     };
     join_all(lines.iter().rev().map(&write)).await;
     join_all(lines.iter().filter(|line| line.len() < 1000).map(&write)).await;

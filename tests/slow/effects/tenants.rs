@@ -132,7 +132,7 @@ async fn only_the_entities_that_fill_their_share_of_effects_are_refused() -> Res
         let refusal = loop {
             match customer(&cluster, key).notify(100, 8 << 10).await {
                 Ok(()) => accepted += 1,
-                Err(why) => break why,
+                Err(err) => break err,
             }
             assert!(accepted < 11);
         };

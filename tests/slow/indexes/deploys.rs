@@ -160,7 +160,7 @@ impl Desk {
             };
             match count {
                 Ok(count) => assert_eq!(count, OPEN, "node {number} of {:?}", self.releases),
-                Err(why) if release.get().is_some() => refusals.push(format!("node {number}: {why}")),
+                Err(err) if release.get().is_some() => refusals.push(format!("node {number}: {err}")),
                 Err(_) => {}
             }
         }
@@ -300,7 +300,7 @@ async fn a_rare_value_in_one_partition_makes_the_node_rebuild_all_before_its_fir
     for tries in 0.. {
         match node.find::<Case>().by_level((2_u8, ..)).count().await {
             Ok(count) => return assert_eq!(count, 2),
-            Err(why) => assert!(tries < 1000, "{why}"),
+            Err(err) => assert!(tries < 1000, "{err}"),
         }
         sleep(SECOND / 100).await;
     }

@@ -77,7 +77,7 @@ impl Life {
     /// At rest the errors are also exact, so that "unknown" is no way to pass.
     pub(super) async fn check_transfers(&self, unchanged: Vec<(Stamp, Error)>) -> Verdict {
         let node = self.cluster.any_node();
-        let is_debited = async |stamp| till_of(&node, stamp).has(stamp).await.map_err(|why| why.to_string());
+        let is_debited = async |stamp| till_of(&node, stamp).has(stamp).await.map_err(|err| err.to_string());
         for (stamp, error) in unchanged {
             if is_debited(stamp).await? {
                 return Err(format!("the transfer {stamp} is debited, but its error denies that: {error}"));

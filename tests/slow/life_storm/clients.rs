@@ -57,8 +57,8 @@ impl Life {
 
         self.check_health(node, target, sent_at, &sent);
 
-        let Err(why) = sent else { return };
-        let failure = format!("{target:?} through {} at {sent_at:.3?}: {why}", node.name());
+        let Err(err) = sent else { return };
+        let failure = format!("{target:?} through {} at {sent_at:.3?}: {err}", node.name());
         tracing::info!(failure);
         model(|model| model.events.failed_calls.push(failure));
     }

@@ -37,7 +37,7 @@ impl Life {
 
         let has_fault = cluster.numbers().len() >= 3 && cluster.random(3) == 0;
         let failures = RefCell::new(Vec::new());
-        let note = |why| failures.borrow_mut().push(why);
+        let note = |reason| failures.borrow_mut().push(reason);
         let backup = tokio::select! {
             biased;
             _ = async { tokio::join!(biased; chains[0].run(cluster, note), chains[1].run(cluster, note)) } => unreachable!(),

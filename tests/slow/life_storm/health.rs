@@ -49,8 +49,8 @@ impl Life {
         let client = format!("{target:?} through {}", node.name());
         let mut failures = self.failures.borrow_mut();
         let former = failures.remove(&client).filter(|run| sent_at <= run.last + GAP_MAX);
-        let Err(why) = sent else { return };
-        if matches!(why, Error::NotFound(_)) || node.not_ready().is_some() {
+        let Err(err) = sent else { return };
+        if matches!(err, Error::NotFound(_)) || node.not_ready().is_some() {
             return;
         }
 
@@ -59,7 +59,7 @@ impl Life {
         run.count += 1;
         run.last = now;
         if run.count >= FAILURES_MIN && now - run.first >= SHOWS_WITHIN {
-            assert_ne!(node.health().status, Status::Healthy, "{client} keeps failing: {run:?}: {why}");
+            assert_ne!(node.health().status, Status::Healthy, "{client} keeps failing: {run:?}: {err}");
         }
         failures.insert(client, run);
     }

@@ -108,7 +108,7 @@ impl Life {
         within(30 * SECOND, has_caught_up).await?;
 
         for key in model(|model| model.table.keys()) {
-            let meter = node.entities::<Meter>().get(&key).await.map_err(|why| why.to_string())?;
+            let meter = node.entities::<Meter>().get(&key).await.map_err(|err| err.to_string())?;
             let count = meter.map(|meter| meter.count);
             let row = model(|model| model.table.rows.get(&key).copied());
             if row.and_then(|(_, count)| count) != count {

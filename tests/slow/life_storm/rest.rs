@@ -68,9 +68,9 @@ impl Life {
     }
 
     async fn wait_for(&self, after: &str, check: impl AsyncFn() -> Verdict) {
-        if let Err(why) = within(REST_WITHIN, check).await {
+        if let Err(err) = within(REST_WITHIN, check).await {
             let jumps = model(|model| format!("{:?}", model.events.jumps));
-            panic!("no rest after {after}: {why}; changed states: {jumps}; health: {:?}", self.health());
+            panic!("no rest after {after}: {err}; changed states: {jumps}; health: {:?}", self.health());
         }
     }
 
@@ -112,10 +112,10 @@ impl Life {
         let node = self.cluster.any_node();
         for Wanted { id, name, .. } in self.wanted_children(&node) {
             let written = node.child::<Part>(&name).write(id, model(Model::next_stamp)).await;
-            written.map_err(|why| format!("{name}: {why}"))?;
+            written.map_err(|err| format!("{name}: {err}"))?;
         }
         for target in [Target::Account, Target::Ledger, Target::Cache] {
-            self.send(&node, target).await.map_err(|why| format!("{target:?}: {why}"))?;
+            self.send(&node, target).await.map_err(|err| format!("{target:?}: {err}"))?;
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Wanted {
         match node.child::<Part>(&self.name).edition().await {
             Ok(edition) if edition == self.edition => Ok(()),
             Ok(edition) => Err(format!("{} runs with the argument {edition}", self.name)),
-            Err(why) => Err(format!("{}: {why}", self.name)),
+            Err(err) => Err(format!("{}: {err}", self.name)),
         }
     }
 }

@@ -39,7 +39,7 @@ impl Life {
     pub(super) async fn streams_complete(&self) -> Verdict {
         for target in TARGETS.into_iter().filter(|it| *it != Target::Set || self.orders().shards > 0) {
             let end = read(&self.cluster.any_node(), target, Duration::ZERO).await;
-            end.map_err(|why| format!("a stream of {target:?} fails at rest: {why}"))?;
+            end.map_err(|err| format!("a stream of {target:?} fails at rest: {err}"))?;
         }
         Ok(())
     }

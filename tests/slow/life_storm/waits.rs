@@ -48,7 +48,7 @@ impl Life {
 
     pub(super) async fn check_waits(&self, Waits { key, all }: Waits) -> Verdict {
         let opened = self.cluster.any_node().entity::<Gate>(&key).open(key.clone()).await;
-        opened.map_err(|why| format!("the gate doesn't open at rest: {why}"))?;
+        opened.map_err(|err| format!("the gate doesn't open at rest: {err}"))?;
 
         for (node, waiting) in all {
             let has_ended = node.ended().now_or_never().is_some();

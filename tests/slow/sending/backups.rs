@@ -30,10 +30,10 @@ pub(crate) async fn restore(cluster: &TestCluster, lines: &[String]) {
     assert_eq!(http(cluster, 0, &format!("DELETE /backup/messages?restore={id}"), &[], "").await.0, 204);
     let request = format!("POST /backup/kinds/tumen.entities?restore={id}");
     for _ in 0..2 {
-        for (status, why) in
+        for (status, reason) in
             join_all(lines.iter().rev().map(|line| http(cluster, 0, &request, &[], line))).await
         {
-            assert_eq!(status, 200, "{why}");
+            assert_eq!(status, 200, "{reason}");
         }
     }
     let id = number(cluster, &format!("POST /restore/children?restore={id}"), "", "id").await;
@@ -76,8 +76,8 @@ async fn delayed_failing_and_dead_messages_are_restored_as_they_were() {
     desk(&cluster, "ann").call(pass("ben", ["1", "2"])).await.unwrap();
     desk(&cluster, "ann").call(PassLater("ben".into(), 10 * SECOND, "4".into())).await.unwrap();
     let lines = back_up(&cluster).await;
-    let (status, why) = http(&cluster, 0, "POST /backup/kinds/tumen.entities", &[], &lines.join("\n")).await;
-    assert!(status == 422 && why.contains("only by a restore"), "{why}");
+    let (status, reason) = http(&cluster, 0, "POST /backup/kinds/tumen.entities", &[], &lines.join("\n")).await;
+    assert!(status == 422 && reason.contains("only by a restore"), "{reason}");
     drop(cluster);
 
     let cluster = TestCluster::new(3).seed(4).start(|node| desks(node).partitions(3)).await;
@@ -97,6 +97,6 @@ async fn a_cut_that_a_failover_has_lost_is_not_read() {
     let primary = cluster.primary_of("ann");
     cluster.crash(primary).await;
     let request = format!("GET /backup/kinds/tumen.entities/partition-0?cut={cut}");
-    let (status, why) = http(&cluster, (primary + 1) % 3, &request, &[], "").await;
-    assert!(status == 422 && why.contains("repeat the command"), "{why}");
+    let (status, reason) = http(&cluster, (primary + 1) % 3, &request, &[], "").await;
+    assert!(status == 422 && reason.contains("repeat the command"), "{reason}");
 }

@@ -22,7 +22,7 @@ async fn a_stop_waits_for_a_handler_that_calls_its_own_partition() {
         let node = cluster.node((primary + 1) % nodes);
         let call = node.call_with("k", Relay(what, "k".into()), patiently(&node));
         let (reply, took) = tokio::join!(call, stop_when_busy(&cluster, primary));
-        assert_eq!(reply.map_err(|why| why.to_string()), Ok(1), "{nodes} nodes, {what:?}");
+        assert_eq!(reply.map_err(|err| err.to_string()), Ok(1), "{nodes} nodes, {what:?}");
         assert_eq!(HOOKS.map(noted), [PARTITIONS as usize / nodes; 3], "{nodes} nodes, {what:?}");
         assert!(took < ticks * TICK + SECOND, "{nodes} nodes, {what:?}: {took:?}");
         cluster.assert_invariants();

@@ -68,8 +68,8 @@ async fn start(nodes: usize) -> TestCluster {
 /// Repeats a step until it is rejected, and returns the number of its successes.
 async fn until_refused(step: impl AsyncFn(usize) -> Result<()>) -> usize {
     for nth in 0..500 {
-        if let Err(why) = step(nth).await {
-            assert_eq!(why.code(), "backlog_full", "{why}");
+        if let Err(err) = step(nth).await {
+            assert_eq!(err.code(), "backlog_full", "{err}");
             return nth;
         }
         sleep(SECOND / 20).await;

@@ -181,9 +181,9 @@ impl Maintained {
                 self.set_failed(vec![(key, IndexError::Hangs.to_string())]);
                 Ok(())
             }
-            Round::Build(Err(why)) => {
+            Round::Build(Err(reason)) => {
                 self.failed.clear();
-                Err(why)
+                Err(reason)
             }
             Round::Check(comparison) => self
                 .conclude(partition, comparison)

@@ -207,7 +207,7 @@ impl ChildActor {
             Box::new(NotStarted)
         } else {
             let started = self.start(&label, start_info).await;
-            started.inspect_err(|why| self.control.outcome.lock().start_error = Some(why.clone()))?
+            started.inspect_err(|err| self.control.outcome.lock().start_error = Some(err.clone()))?
         };
         host.handle_started(alarm.context().waker().clone());
         alarm.set(host.next_timer());
@@ -262,7 +262,7 @@ impl ChildActor {
         }
 
         match exit {
-            Err(why) => Next::Interrupted(why),
+            Err(err) => Next::Interrupted(err),
             Ok(Some(result)) => Next::Exit(result),
             Ok(None) if self.control.is_stopping() => Next::Continue,
             Ok(None) if self.control.supervised.take_restart() => Next::Restart,
@@ -291,17 +291,17 @@ impl ChildActor {
                 self.end_tasks().await;
                 Ok(())
             }
-            Next::Exit(Err(Failure { text: why, is_runtime_rejection })) => {
+            Next::Exit(Err(Failure { text: reason, is_runtime_rejection })) => {
                 self.control.outcome.lock().is_refused = is_runtime_rejection;
                 self.end_tasks().await;
-                supervised.actor_tracker().record_failure(supervised.actor(), &why);
-                supervised.record_restart(&Failure { text: why.clone(), is_runtime_rejection }.into());
-                Err(Blameless::escape(why).into())
+                supervised.actor_tracker().record_failure(supervised.actor(), &reason);
+                supervised.record_restart(&Failure { text: reason.clone(), is_runtime_rejection }.into());
+                Err(Blameless::escape(reason).into())
             }
-            Next::Interrupted(why) => {
-                supervised.record_restart(&why);
+            Next::Interrupted(reason) => {
+                supervised.record_restart(&reason);
                 self.end_tasks().await;
-                Err(self.end_with(&why))
+                Err(self.end_with(&reason))
             }
         }
     }
@@ -319,9 +319,9 @@ impl ChildActor {
                 state.host.handle_started(state.alarm.context().waker().clone());
             }
             Err(ChildStartError::Ignored) => self.inbox.request_stop(),
-            Err(why) => {
-                self.control.outcome.lock().is_refused = matches!(why, ChildStartError::Refused(_));
-                return Err(why.into());
+            Err(err) => {
+                self.control.outcome.lock().is_refused = matches!(err, ChildStartError::Refused(_));
+                return Err(err.into());
             }
         }
         Ok(true)
@@ -350,7 +350,7 @@ impl ChildActor {
             (self.factory)(ChildStartInfo { fence, handed, ..start_info }).await
         };
         let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
-        let why = match supervised.run(HandlerKind::Start, made).await {
+        let reason = match supervised.run(HandlerKind::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
                 supervised.actor_tracker().own_starts().handle_started(&self.kind, &self.name);
@@ -360,26 +360,26 @@ impl ChildActor {
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
             // A start that fails because the child is being stopped is not the child's fault.
-            Ok(Err(FactoryError::Failed(why) | FactoryError::Refused(why))) if self.control.is_stopping() => {
-                return Err(ChildStartError::Failed(Blameless::escape(why)));
+            Ok(Err(FactoryError::Failed(reason) | FactoryError::Refused(reason))) if self.control.is_stopping() => {
+                return Err(ChildStartError::Failed(Blameless::escape(reason)));
             }
-            Ok(Err(FactoryError::Failed(why))) | Err(Interrupted::Failed(why)) => {
-                ChildStartError::Failed(Blameless::escape(why))
+            Ok(Err(FactoryError::Failed(reason))) | Err(Interrupted::Failed(reason)) => {
+                ChildStartError::Failed(Blameless::escape(reason))
             }
-            Ok(Err(FactoryError::Refused(why))) => ChildStartError::Refused(why),
+            Ok(Err(FactoryError::Refused(reason))) => ChildStartError::Refused(reason),
             Err(Interrupted::TimedOut(_)) => ChildStartError::TimedOut,
-            Err(why) => {
-                self.control.outcome.lock().is_restarted = why == Interrupted::Restarted;
-                ChildStartError::Failed(why.to_string())
+            Err(reason) => {
+                self.control.outcome.lock().is_restarted = reason == Interrupted::Restarted;
+                ChildStartError::Failed(reason.to_string())
             }
         };
         // A start that the cluster has aborted reveals nothing about this node's program.
         let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
         if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
-            supervised.actor_tracker().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
+            supervised.actor_tracker().own_starts().handle_failed(&self.kind, &self.name, &reason.to_string());
         }
-        supervised.actor_tracker().record_failed_start(supervised.actor(), &why.to_string());
-        Err(why)
+        supervised.actor_tracker().record_failed_start(supervised.actor(), &reason.to_string());
+        Err(reason)
     }
 
     async fn wait_for_place(&self, label: &ActorLabel, limit: u32) -> Result<Place, ChildStartError> {
@@ -427,11 +427,11 @@ impl ChildActor {
         }
 
         let reply = match handled {
-            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            Err(err @ Interrupted::Failed(_)) => Err(err.call_error()),
             handled => handled?,
         };
-        if let Err(why) = reply {
-            tracing::warn!(name = %self.name, error = %why, "timer of a child failed");
+        if let Err(err) = reply {
+            tracing::warn!(name = %self.name, error = %err, "timer of a child failed");
         }
         self.finish_work(&mut *state.host).await?;
         self.stop_if_requested(&mut *state.host).await;
@@ -464,7 +464,7 @@ impl ChildActor {
             self.run_hooks(&mut *state.host, moves).await;
         }
         self.end_tasks().await;
-        Ok(exit.map_err(|why| self.end_with(&why))?.unwrap_or(Ok(()))?)
+        Ok(exit.map_err(|err| self.end_with(&err))?.unwrap_or(Ok(()))?)
     }
 
     async fn stop_if_requested(&self, host: &mut dyn ChildHost) {
@@ -498,9 +498,9 @@ impl ChildActor {
         );
     }
 
-    fn end_with(&self, why: &Interrupted) -> Crash {
-        self.control.outcome.lock().is_restarted = *why == Interrupted::Restarted;
-        match why {
+    fn end_with(&self, reason: &Interrupted) -> Crash {
+        self.control.outcome.lock().is_restarted = *reason == Interrupted::Restarted;
+        match reason {
             Interrupted::Panicked(text) => Blameless::escape(text.clone()).into(),
             other => other.to_string().into(),
         }

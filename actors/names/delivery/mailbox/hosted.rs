@@ -163,7 +163,7 @@ impl Hosted {
             drop(message.place.take());
             match outcome {
                 Ok(()) => self.end_cast(message, supervised.actor()),
-                Err(why) => Box::pin(self.interrupt(message, supervised.actor(), &why)).await,
+                Err(err) => Box::pin(self.interrupt(message, supervised.actor(), &err)).await,
             }
         }
     }
@@ -219,15 +219,15 @@ impl Hosted {
     }
 
     /// Kills the actor, because ractor can't abort only a handler. The actor's own supervisor may restart it.
-    async fn interrupt(&self, message: Followed, actor: &ActorName, why: &Interrupted) {
+    async fn interrupt(&self, message: Followed, actor: &ActorName, reason: &Interrupted) {
         // An error makes a ractor actor exit. The watchdog has already recorded the other failures.
-        if let Interrupted::Failed(error) = why {
+        if let Interrupted::Failed(error) = reason {
             self.actor_tracker.record_failure(actor, error);
         }
         self.cell.kill();
         let delivery = message.held.map(|held| held.delivery).or(message.cast.map(|cast| cast.delivery));
         if let Some(delivery) = delivery {
-            delivery.reply(Err(CallError::WorkerFailed(why.to_string().into())));
+            delivery.reply(Err(CallError::WorkerFailed(reason.to_string().into())));
         }
         // Without a timeout this can't fail.
         let _ = self.cell.wait(None).await;

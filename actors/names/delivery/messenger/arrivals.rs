@@ -151,15 +151,15 @@ impl Arrivals {
             let deadline = within.map(|within| Deadline::after(within).instant());
             match self.actors.admit(actor, deadline, QueueStep::Receive, offered.body.len(), &self.lease_guard) {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
-                Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
-                    if why == CallError::Overloaded {
+                Err(reason) if deadline.is_some() || matches!(reason, CallError::Fenced { .. }) => {
+                    if reason == CallError::Overloaded {
                         self.actors.count_rejection(
                             actor,
                             MessageId(offered.message),
                             self.lease_guard.actor_tracker(),
                         );
                     }
-                    link.end(number, Err(why));
+                    link.end(number, Err(reason));
                 }
                 Err(_) => {
                     refusing_actors.insert(actor);
@@ -242,11 +242,11 @@ impl Inbound {
 
     pub(super) fn end_cast(&self, number: u64, result: Result<(), CallError>, mailbox: &Mailbox) {
         // A sender that is gone neither counts the cast, nor sends it to the next instance.
-        if let Err(why) = &result
+        if let Err(err) = &result
             && !self.table.is_member(&self.from)
             && let Some(receiver) = mailbox.owner()
         {
-            let reason = if why.is_safe_to_retry() { DropReason::SenderStopped } else { DropReason::of(why) };
+            let reason = if err.is_safe_to_retry() { DropReason::SenderStopped } else { DropReason::of(err) };
             reason.count(self.lease_guard.actor_tracker(), &receiver);
         }
         self.end(number, result.map(|()| Bytes::new()));

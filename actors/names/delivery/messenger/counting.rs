@@ -38,9 +38,9 @@ impl Messenger {
 
     /// Returns whether a call has failed because its caller keeps the address of an actor that no longer exists.
     #[cold]
-    pub(super) fn has_ended(&self, actor: &ActorAddress, why: &CallError) -> bool {
+    pub(super) fn has_ended(&self, actor: &ActorAddress, err: &CallError) -> bool {
         let snapshot = self.shared.supervision.snapshots.newest();
-        matches!(why, CallError::Fenced { changed: false })
+        matches!(err, CallError::Fenced { changed: false })
             || snapshot.is_some_and(|it| !it.names(&actor.node))
     }
 

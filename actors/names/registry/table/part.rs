@@ -208,12 +208,12 @@ fn len_of_step(step: &Step) -> usize {
             OVERHEAD + name.as_bytes().len()
         }
         DirectoryEvent::Unregistered { name, reason, .. } => {
-            let why = match reason {
-                Reason::Crashed(why) | Reason::StartFailed(why) | Reason::GivenUp(why) => why.len(),
+            let cause = match reason {
+                Reason::Crashed(cause) | Reason::StartFailed(cause) | Reason::GivenUp(cause) => cause.len(),
                 Reason::Conflict(_) => OVERHEAD,
                 Reason::Normal | Reason::Ignored | Reason::NodeDown | Reason::Moved | Reason::Dropped => 0,
             };
-            OVERHEAD + name.as_bytes().len() + why
+            OVERHEAD + name.as_bytes().len() + cause
         }
     });
     OVERHEAD + claims.chain(meta).chain(events).sum::<usize>()

@@ -140,8 +140,8 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
             }
             Err(CopyFailure::TooLarge { .. }) => pause = PAUSE_IF_OUTGROWN,
             Err(CopyFailure::Outrun) if outrun <= OUTRUN_MAX => continue,
-            Err(why) if parts.clock.now().since(stored_at) < arbitration.window / 2 => {
-                tracing::debug!(%why, "copy of the children not stored, retrying");
+            Err(err) if parts.clock.now().since(stored_at) < arbitration.window / 2 => {
+                tracing::debug!(why = %err, "copy of the children not stored, retrying");
                 continue;
             }
             Err(_) => {}
@@ -161,9 +161,9 @@ async fn erase(parts: Arc<Opaque<NodeParts>>, user: CopyStore, window: Duration)
         if !is_turned_off(&parts) {
             continue;
         }
-        let Err(why) = store.erase(|| is_turned_off(&parts)).await else { return };
+        let Err(err) = store.erase(|| is_turned_off(&parts)).await else { return };
         if windows == 1 {
-            tracing::warn!(%why, "copy of the children not fully erased, retrying");
+            tracing::warn!(why = %err, "copy of the children not fully erased, retrying");
         }
         windows = (windows + 1).min(ERASE_PAUSE_WINDOWS_MAX);
     }
@@ -338,8 +338,8 @@ async fn record_outcome(
     if after(before) == before {
         return true;
     }
-    if let Err(why) = outcome {
-        tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes stop");
+    if let Err(err) = outcome {
+        tracing::warn!(why = %err, "copy of the children not stored, changes are lost if all nodes stop");
     }
 
     let mut store = arbitration.store.lock().await;

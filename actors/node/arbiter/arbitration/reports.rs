@@ -20,18 +20,18 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
     state.obstacle = if let Ok(Action::Wait(obstacle)) = outcome { Some(obstacle) } else { None };
     let failure = outcome.err();
     if failure != state.failure
-        && let Some(why) = &failure
+        && let Some(reason) = &failure
     {
-        tracing::warn!(%why, "arbiter's record not read or written, retrying");
+        tracing::warn!(why = %reason, "arbiter's record not read or written, retrying");
     }
     state.failure = failure;
 
     let mut reasons = Vec::new();
     let mut add = |concern, details: String| reasons.push(Reason::Arbiter { concern, details });
-    if let Some(why) = &state.failure {
+    if let Some(reason) = &state.failure {
         add(
             ArbiterConcern::Failing,
-            format!("{why}; the cluster pauses {:?} after the last renewal by any node", arbitration.window),
+            format!("{reason}; the cluster pauses {:?} after the last renewal by any node", arbitration.window),
         );
     }
     if is_paused && let Some(obstacle) = state.obstacle {

@@ -44,7 +44,7 @@ pub(super) async fn take_over(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Ar
                 upkeep::sleep(arbitration.retry_delay()).await;
             }
         }
-        Err(why) => tracing::info!(%why, "cluster not taken over"),
+        Err(err) => tracing::info!(why = %err, "cluster not taken over"),
     }
 }
 
@@ -133,7 +133,7 @@ async fn claim_record(
     survivor: Option<Lineage>,
     claimant: Claimant,
 ) -> Result<(Record, Option<Configuration>), NotRecovered> {
-    let failed = |why: Failure| NotRecovered::Unable(why.to_string());
+    let failed = |err: Failure| NotRecovered::Unable(err.to_string());
     let is_unchanged = || {
         recovering::lineage(parts) == survivor
             && !parts.runtime.lease_guard.is_leaving()
@@ -182,8 +182,8 @@ pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bo
 pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) {
     let Ok(_guard) = parts.raft.recovery_lock.try_lock() else { return };
     let Some(lineage) = recovering::lineage(parts) else { return };
-    if let Err(why) = keeping::preserve_own_data(parts, arbitration, lineage).await {
-        return tracing::warn!(%why, "children of this node not preserved as a former copy, retrying");
+    if let Err(err) = keeping::preserve_own_data(parts, arbitration, lineage).await {
+        return tracing::warn!(why = %err, "children of this node not preserved as a former copy, retrying");
     }
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
         return;
@@ -193,10 +193,10 @@ pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitrat
     parts.identity.client_writes.force_leaving();
     parts.view.forget_leader();
     if let Some(aside) = recovering::set_aside_dir(parts, lineage)
-        && let Err(why) = recovering::set_aside(parts, &aside).await
+        && let Err(err) = recovering::set_aside(parts, &aside).await
     {
         return parts.lifecycle.spawn_fail(format!(
-            "this node's data cannot be set aside in {}: {why}. Nothing of it was changed; make room, and start the node again",
+            "this node's data cannot be set aside in {}: {err}. Nothing of it was changed; make room, and start the node again",
             aside.display()
         ));
     }
@@ -229,7 +229,7 @@ pub(crate) async fn release(parts: &NodeParts, was_only_voter: bool) {
     }
     let local = collect_facts(parts, arbitration);
     let Some(released) = arbitration.state.lock().watch.release(&local) else { return };
-    if let Err(why) = store.swap(&released).await {
-        tracing::info!(%why, "arbiter's record not released, the next node waits until it has expired");
+    if let Err(err) = store.swap(&released).await {
+        tracing::info!(why = %err, "arbiter's record not released, the next node waits until it has expired");
     }
 }

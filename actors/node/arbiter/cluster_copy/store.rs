@@ -134,7 +134,7 @@ impl Store {
     pub(crate) async fn holds(&self, stored: &Stored) -> Result<bool, CopyFailure> {
         let mut has_all = self.id_at(HEAD).await? == stored.id;
         for Link { place, id } in &stored.header.parts {
-            has_all &= self.id_at(*place).await.inspect_err(|why| self.note_rejection(why))? == Some(*id);
+            has_all &= self.id_at(*place).await.inspect_err(|err| self.note_rejection(err))? == Some(*id);
         }
         Ok(has_all)
     }
@@ -157,7 +157,7 @@ impl Store {
         let head = loop {
             let writes = self.encode(&fetched, &copy, time, form, taken.clone()).await?;
             let Some((place, part)) = writes.part else { break writes.head };
-            let free = self.places.peek(place).await.inspect_err(|why| self.note_rejection(why))?;
+            let free = self.places.peek(place).await.inspect_err(|err| self.note_rejection(err))?;
             if free.as_ref().is_some_and(|it| text::is_former_copy(&it.text)) {
                 taken.push(place);
                 continue;
@@ -165,7 +165,7 @@ impl Store {
 
             version = Some(self.renew_id(version.as_deref(), &fetched.head).await?);
             let swap = self.places.overwrite(place, free.as_ref().map(|it| &*it.version), &part, reason);
-            swap.await.inspect_err(|why| self.note_rejection(why))?;
+            swap.await.inspect_err(|err| self.note_rejection(err))?;
             break writes.head;
         };
         self.places.overwrite(HEAD, version.as_deref(), &head, reason).await?;
@@ -201,7 +201,7 @@ impl Store {
             match self.places.peek(place).await {
                 Ok(record) => fetched.push((place, record.filter(|it| !text::is_former_copy(&it.text)))),
                 // A role without the rights for parts still erases the head.
-                Err(why) => outcome = Err(why),
+                Err(err) => outcome = Err(err),
             }
         }
         if !is_unwanted() {
@@ -225,22 +225,22 @@ impl Store {
     pub(crate) async fn find_rejection(&self) -> Option<String> {
         self.places.peek(HEAD).await.ok()?;
         for place in self.places.for_parts() {
-            if let Err(CopyFailure::Store(why)) = self.places.peek(place).await {
-                return Some(why);
+            if let Err(CopyFailure::Store(reason)) = self.places.peek(place).await {
+                return Some(reason);
             }
         }
         self.recent_rejection()
     }
 
     fn recent_rejection(&self) -> Option<String> {
-        let (at, why) = self.refusal.lock().clone()?;
-        (at.elapsed() < self.window * REFUSED_FOR_WINDOWS).then_some(why)
+        let (at, reason) = self.refusal.lock().clone()?;
+        (at.elapsed() < self.window * REFUSED_FOR_WINDOWS).then_some(reason)
     }
 
     fn note_rejection(&self, failure: &CopyFailure) {
-        let CopyFailure::Store(why) = failure else { return };
-        if self.refusal.lock().replace((Instant::now(), why.clone())).is_none() {
-            tracing::warn!(target: LOG_TARGET, %why, "arbiter rejected a part of the copy, each change writes the whole copy for now");
+        let CopyFailure::Store(reason) = failure else { return };
+        if self.refusal.lock().replace((Instant::now(), reason.clone())).is_none() {
+            tracing::warn!(target: LOG_TARGET, why = %reason, "arbiter rejected a part of the copy, each change writes the whole copy for now");
         }
     }
 

@@ -86,7 +86,7 @@ impl Store {
 
     async fn ask<T>(&self, answer: Answer<'_, T>) -> Result<T, Failure> {
         match upkeep::timeout(self.within, AssertUnwindSafe(answer).catch_unwind()).await {
-            Some(Ok(outcome)) => outcome.map_err(|why| Failure::Store(why.to_string())),
+            Some(Ok(outcome)) => outcome.map_err(|err| Failure::Store(err.to_string())),
             Some(Err(_)) => Err(Failure::Panicked),
             None => Err(Failure::Timeout(self.within)),
         }

@@ -40,7 +40,7 @@ impl DetachedState {
     ) -> Result<Self, ReadError> {
         let sessions = format::take_part(&mut bytes).ok_or(ReadError::Truncated)?;
         let (applied, _): (LogPosition, Sessions) =
-            codec::read_state(&sessions).map_err(|why| ReadError::Malformed(why.to_string()))?;
+            codec::read_state(&sessions).map_err(|err| ReadError::Malformed(err.to_string()))?;
         let mut state = Self { applied, table: Table::of(rows), workers: BTreeMap::new() };
         if applied == LogPosition::ZERO {
             return Ok(state);
@@ -55,7 +55,7 @@ impl DetachedState {
             match stored {
                 Some(stored) if part == Part::Values => {
                     load_values(&stored.bytes, &state.table)
-                        .map_err(|why| ReadError::Malformed(why.to_string()))?;
+                        .map_err(|err| ReadError::Malformed(err.to_string()))?;
                 }
                 Some(stored) => state.table.load(part, &stored.bytes)?,
                 None => {}
@@ -74,7 +74,7 @@ impl DetachedState {
         kind_ids: &KindIdTable,
         is_for_workers: bool,
     ) -> Result<(), ReadError> {
-        for change in LogEntry::decode(entry).map_err(|why| ReadError::Malformed(why.to_string()))?.changes() {
+        for change in LogEntry::decode(entry).map_err(|err| ReadError::Malformed(err.to_string()))?.changes() {
             let kind = kind_ids.kind_of(&change.kind).ok_or(ReadError::UnknownKind)?;
             match part_of(kind) {
                 Some(part) => self.apply_to_table(part, change)?,

@@ -45,7 +45,7 @@ impl ReplicatedState {
 
     fn serialise(&self, with_data: WithData, with_rows: WithRows) -> Result<StateParts, StateError> {
         let rows = self.table.committed();
-        let unwritable = |why: String| StateError::Unwritable(why);
+        let unwritable = |err: String| StateError::Unwritable(err);
         if with_rows == WithRows::All && rows.stored().is_some() {
             return Err(unwritable("its rows are in files".into()));
         }
@@ -54,7 +54,7 @@ impl ReplicatedState {
         }
 
         let sessions = codec::encode_state(&(self.applied, &self.sessions));
-        let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
+        let sessions = sessions.map_err(|err| unwritable(err.to_string()))?;
 
         // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
         let kind_ids = self.kind_ids.clone().unwrap_or_else(|| KindIdTable::new([]));
@@ -90,7 +90,7 @@ impl ReplicatedState {
                 WithData::All => machine.write_state(self.kinds.encoding()),
                 WithData::Known => machine.write_known_state(self.kinds.encoding()),
             };
-            let state = state.map_err(|why| unwritable(format!("{}: {why}", kind.name)))?;
+            let state = state.map_err(|err| unwritable(format!("{}: {err}", kind.name)))?;
             if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
                 kinds.insert(kind.name.clone(), KindData::of(state));
             }
@@ -114,7 +114,7 @@ impl ReplicatedState {
         StateImage { mut bytes, rows }: StateImage,
     ) -> Result<Self, StateError> {
         let truncated = || StateError::Snapshot("it is truncated".into());
-        let unreadable = |why: String| StateError::Snapshot(why);
+        let unreadable = |err: String| StateError::Snapshot(err);
         let has_rows = rows.is_some();
         let mut state = Self::with_rows(kinds, partition, rows.unwrap_or_default());
         for (has_data, part) in state.has_data.iter_mut().zip(&state.table_parts) {
@@ -123,12 +123,12 @@ impl ReplicatedState {
         let kind_ids = state.kind_ids.clone().ok_or(StateError::Unnumbered)?;
         let sessions = format::take_part(&mut bytes).ok_or_else(truncated)?;
         (state.applied, state.sessions) =
-            codec::read_state(&sessions).map_err(|why| unreadable(why.to_string()))?;
+            codec::read_state(&sessions).map_err(|err| unreadable(err.to_string()))?;
         if state.applied == LogPosition::ZERO {
             return Ok(state);
         }
-        for (kind, data) in format::read(&kind_ids, bytes).map_err(|why| unreadable(why.to_string()))? {
-            state.restore_kind(&kind, data).map_err(|why| unreadable(format!("{kind}: {why}")))?;
+        for (kind, data) in format::read(&kind_ids, bytes).map_err(|err| unreadable(err.to_string()))? {
+            state.restore_kind(&kind, data).map_err(|err| unreadable(format!("{kind}: {err}")))?;
         }
         Ok(state)
     }
@@ -139,7 +139,7 @@ impl ReplicatedState {
             let (stored, _) = data.into_parts(KindId::Name(kind.clone()));
             return stored
                 .map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes))
-                .map_err(|why| why.to_string());
+                .map_err(|err| err.to_string());
         }
 
         let Some(index) = self.kinds.index_of(kind) else {
@@ -151,7 +151,7 @@ impl ReplicatedState {
         let (stored, changes) = data.into_parts(KindId::Name(kind.clone()));
         if let Some(stored) = stored {
             let completeness =
-                self.state_machines[index].read_state(&stored).map_err(|why| why.to_string())?;
+                self.state_machines[index].read_state(&stored).map_err(|err| err.to_string())?;
             self.is_partial |= completeness == Completeness::Partial;
             self.has_data[index] = true;
         }
@@ -161,7 +161,7 @@ impl ReplicatedState {
             if let Some(part) = self.table_kinds.part_of(&change.kind) {
                 self.table
                     .apply(None, std::iter::once((part, &change.payload)))
-                    .map_err(|why| why.to_string())?;
+                    .map_err(|err| err.to_string())?;
             }
             self.apply_changes(&[change])?;
         }

@@ -104,7 +104,7 @@ impl Logs {
     }
 
     /// Finds the intact records in all segments. It stays unknown whether any are lost.
-    fn search_segments(&mut self, dir: &DataDir, why: &str) -> io::Result<()> {
+    fn search_segments(&mut self, dir: &DataDir, reason: &str) -> io::Result<()> {
         let mut numbers = segments::numbers(dir)?;
         numbers.sort_unstable();
         let mut has_bytes = false;
@@ -121,7 +121,7 @@ impl Logs {
         if has_bytes {
             self.has_gap = true;
             self.replicas.values_mut().for_each(|log| log.is_whole = false);
-            self.damage.push(format!("the segments cannot be verified: {why}"));
+            self.damage.push(format!("the segments cannot be verified: {reason}"));
         }
         Ok(())
     }

@@ -65,11 +65,11 @@ impl Sources<'_> {
             has_hole |= sequence != last + 1;
             last = sequence;
             if let Body::Data(data) = entry.body
-                && let Err(why) = state.apply(data, kind_ids, !has_hole || partition.group == GroupId::Names)
+                && let Err(err) = state.apply(data, kind_ids, !has_hole || partition.group == GroupId::Names)
             {
                 has_hole = true;
                 failure
-                    .get_or_insert_with(|| format!("entry {sequence} of its log, and perhaps others: {why}"));
+                    .get_or_insert_with(|| format!("entry {sequence} of its log, and perhaps others: {err}"));
             }
         }
 

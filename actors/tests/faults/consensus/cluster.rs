@@ -247,7 +247,7 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     let mut bad = world.voters_of(&["n1", "n2"]);
     bad.extend::<tumen_core::cluster::consensus::voters::Voters>(missing);
     let refused = leader.set_voters(&bad, world.clock.now() + 500 * MS).await;
-    assert!(matches!(refused, Err(CommitError::NotReady { why: VoterNotReady::Silent, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(CommitError::NotReady { reason: VoterNotReady::Silent, .. })), "{refused:?}");
     assert_eq!(
         leader.set_voters(&world.voters_of(&["n1", "n2"]), world.deadline()).await,
         Err(CommitError::EvenVoterCount(2))
@@ -304,7 +304,7 @@ async fn leadership_is_transferred_to_the_chosen_voter() {
         assert_eq!(world.publish(&all).await, version);
     }
     let refused = world.handle("n1").transfer_leadership(&name("n9"), world.deadline()).await;
-    assert!(matches!(refused, Err(CommitError::NotReady { why: VoterNotReady::NotVoter, .. })));
+    assert!(matches!(refused, Err(CommitError::NotReady { reason: VoterNotReady::NotVoter, .. })));
     // A silent node can't take over, so the leader continues.
     world.cut_off("n3");
     let refused = world.handle("n1").transfer_leadership(&name("n3"), world.clock.now() + 200 * MS).await;

@@ -252,8 +252,8 @@ impl TestNode {
             });
             requests += 1;
         }
-        let why = self.transport.cast(to, Channel::Topic, &body);
-        format!("{} {} {why:?}", casts * len, requests * len)
+        let reason = self.transport.cast(to, Channel::Topic, &body);
+        format!("{} {} {reason:?}", casts * len, requests * len)
     }
 }
 

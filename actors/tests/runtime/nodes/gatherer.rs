@@ -149,7 +149,7 @@ impl RunningWorker for Primary {
             if message == all() || message == size() {
                 return self.gatherer.query(message, body);
             }
-            self.apply_change(body).map_err(|why| CallError::Rejected(why.to_string().into()))?;
+            self.apply_change(body).map_err(|err| CallError::Rejected(err.to_string().into()))?;
             Ok(self.gatherer.size())
         })
     }
@@ -160,7 +160,7 @@ impl RunningWorker for Primary {
 
     fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
         let mut other = Gatherer::default();
-        other.restore(state).map_err(|why| MergeError::UnreadableState(why.to_string()))?;
+        other.restore(state).map_err(|err| MergeError::UnreadableState(err.to_string()))?;
         assert!(!other.0.contains(PANICS), "as requested");
         Ok(other.0.difference(&self.gatherer.0).cloned().map(Bytes::from).collect())
     }
@@ -169,6 +169,6 @@ impl RunningWorker for Primary {
         assert!(change != PANICS_LATER.as_bytes(), "as requested");
         let Self { gatherer, journal } = self;
         let apply = || drop(gatherer.apply(&change));
-        journal.commit(change.clone(), apply).map_err(|why| MergeError::Refused(why.to_string()))
+        journal.commit(change.clone(), apply).map_err(|err| MergeError::Refused(err.to_string()))
     }
 }

@@ -235,8 +235,8 @@ pub async fn three_of_them_vote(nodes: &[Runtime]) {
 }
 
 /// Converts the error of a call by name into that of a call by key. Panics if it has no equivalent.
-pub fn of_call(why: NameFailure) -> CallError {
-    match why {
+pub fn of_call(err: NameFailure) -> CallError {
+    match err {
         NameFailure::Call(failure) => failure.into(),
         other => panic!("{other}"),
     }

@@ -183,7 +183,7 @@ impl FileInfo {
 
 /// Turns an I/O error into a failure that names this file.
 pub(crate) fn file_error(path: &Path) -> impl Fn(io::Error) -> CliError {
-    move |why| CliError::File { path: path.to_owned(), why: why.to_string() }
+    move |reason| CliError::File { path: path.to_owned(), reason: reason.to_string() }
 }
 
 /// restic writes these without slashes, as in `s3:bucket/nightly`.
@@ -199,9 +199,9 @@ fn refuse_url(dir: &Path) -> Result<(), CliError> {
     if !is_url {
         return Ok(());
     }
-    let why = "this is a URL, and tumen reads and writes only local directories; nothing was done. Let restic or rclone \
+    let reason = "this is a URL, and tumen reads and writes only local directories; nothing was done. Let restic or rclone \
         carry the directory, as the nightly job in `deploy` does";
-    Err(CliError::File { path: dir.to_owned(), why: why.into() })
+    Err(CliError::File { path: dir.to_owned(), reason: reason.into() })
 }
 
 /// A backup that is being written.
@@ -222,12 +222,12 @@ impl NewArchive {
         let created_dir = !dir.exists();
         fs::create_dir_all(dir).map_err(file_error(dir))?;
         if fs::read_dir(dir).map_err(file_error(dir))?.next().is_some() {
-            let why = if dir.join(MANIFEST).exists() || dir.join(INCOMPLETE).exists() {
+            let reason = if dir.join(MANIFEST).exists() || dir.join(INCOMPLETE).exists() {
                 "the directory already contains a backup; choose another one"
             } else {
                 "the directory is not empty; choose another one, or remove the files of an interrupted backup"
             };
-            return Err(CliError::File { path: dir.to_owned(), why: why.into() });
+            return Err(CliError::File { path: dir.to_owned(), reason: reason.into() });
         }
         Ok(Self { dir: dir.to_owned(), created_dir, written: Mutex::default() })
     }
@@ -369,13 +369,13 @@ impl Archive {
     pub(crate) fn open(dir: &Path) -> Result<Self, CliError> {
         refuse_url(dir)?;
         let path = dir.join(if dir.join(INCOMPLETE).exists() { INCOMPLETE } else { MANIFEST });
-        let refused = |why: String| CliError::File { path: path.clone(), why };
-        let text = text::read_file(&path).map_err(|why| match why {
-            TextError::Unreadable(why) if why.kind() == io::ErrorKind::NotFound => {
+        let refused = |reason: String| CliError::File { path: path.clone(), reason };
+        let text = text::read_file(&path).map_err(|reason| match reason {
+            TextError::Unreadable(reason) if reason.kind() == io::ErrorKind::NotFound => {
                 refused("this file does not exist, so the directory contains no complete backup".into())
             }
-            TextError::Unreadable(why) => refused(why.to_string()),
-            why => refused(format!("this file does not describe a backup: it {why}")),
+            TextError::Unreadable(reason) => refused(reason.to_string()),
+            reason => refused(format!("this file does not describe a backup: it {reason}")),
         })?;
 
         #[derive(Deserialize)]
@@ -383,7 +383,7 @@ impl Archive {
             format: u32,
         }
         let unreadable =
-            |why: serde_json::Error| refused(format!("this file does not describe a backup: {why}"));
+            |reason: serde_json::Error| refused(format!("this file does not describe a backup: {reason}"));
         let Format { format } = serde_json::from_str(&text).map_err(unreadable)?;
         if format > FORMAT {
             return Err(refused(format!(
@@ -398,9 +398,9 @@ impl Archive {
             }
         }
         if !is_intact(serde_json::from_str(&text).map_err(unreadable)?) {
-            let why = "this file is damaged; nothing was changed. Use another copy of the backup. If you have edited the file, \
+            let reason = "this file is damaged; nothing was changed. Use another copy of the backup. If you have edited the file, \
                 remove its field \"checksum\"";
-            return Err(refused(why.into()));
+            return Err(refused(reason.into()));
         }
         Ok(Self { dir: dir.to_owned(), manifest })
     }
@@ -414,9 +414,9 @@ impl Archive {
                 continue;
             };
             if !self.manifest.files.iter().any(|file| file.name == name && file.about() == about) {
-                let why =
+                let reason =
                     format!("this file is damaged, or {name} belongs to another backup: it is not listed");
-                return Err(CliError::File { path: self.dir.join(MANIFEST), why });
+                return Err(CliError::File { path: self.dir.join(MANIFEST), reason });
             }
         }
         Ok(())
@@ -463,8 +463,8 @@ impl Archive {
         if HEXLOWER.encode(&hash.finalize()) == info.sha256 {
             return Ok(());
         }
-        let why = "the file is damaged: its SHA-256 differs from the one in backup.json; nothing was changed";
-        Err(CliError::File { path, why: why.into() })
+        let reason = "the file is damaged: its SHA-256 differs from the one in backup.json; nothing was changed";
+        Err(CliError::File { path, reason: reason.into() })
     }
 
     /// Reads a file's records in pieces of about `piece_len` bytes.

@@ -98,9 +98,9 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
         );
     }
     if !args.record_later
-        && let Err(why) = record(client, &manifest)
+        && let Err(err) = record(client, &manifest)
     {
-        eprintln!("warning: the backup is complete, but status and metrics don't show it: {why}");
+        eprintln!("warning: the backup is complete, but status and metrics don't show it: {err}");
     }
     Ok(())
 }
@@ -163,7 +163,7 @@ fn check(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
 fn record(client: &Client, manifest: &Manifest) -> Result<(), CliError> {
     let complete = CompleteBackup::new(manifest.id.clone(), manifest.age().as_millis() as u64);
     match client.put_order("/backup/last", &complete) {
-        Err(CliError::Rejected(why)) if ["not_found", "method_not_allowed"].contains(&&*why.code) => Ok(()),
+        Err(CliError::Rejected(reason)) if ["not_found", "method_not_allowed"].contains(&&*reason.code) => Ok(()),
         noted => noted,
     }
 }
@@ -195,9 +195,9 @@ pub(crate) fn create(
         let manifest = Manifest { begun_at_ms, ended_at_ms: now_ms(), ..manifest }.with_versions();
         archive.complete(&manifest).map(|()| manifest)
     });
-    let manifest = written.map_err(|why| {
+    let manifest = written.map_err(|err| {
         archive.remove();
-        CliError::Backup(format!("{why}; the incomplete backup was removed"))
+        CliError::Backup(format!("{err}; the incomplete backup was removed"))
     })?;
 
     let printed = match json {
@@ -229,11 +229,11 @@ pub(crate) fn create(
 pub(crate) fn contents(client: &Client) -> Result<BackupContents, CliError> {
     match client.get::<BackupContents>("/backup") {
         Ok(contents) => Ok(contents.value),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Err(CliError::Backup(format!(
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Err(CliError::Backup(format!(
             "the node at {} runs an older version, which has no backups; update all nodes first",
             client.base()
         ))),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -273,15 +273,15 @@ fn write_with_retries(
     let missing = Missing::new(client, contents.partitions);
     let mut retries = Retries::default();
     loop {
-        let mut why = match write(client, args, &contents, &missing, archive) {
+        let mut err = match write(client, args, &contents, &missing, archive) {
             Ok(manifest) => return Ok(manifest),
-            Err(why) => why,
+            Err(err) => err,
         };
         archive.clear();
-        if is_unavailable(&why) {
-            why = missing.find_unserved(&why).err().unwrap_or(why);
+        if is_unavailable(&err) {
+            err = missing.find_unserved(&err).err().unwrap_or(err);
         }
-        contents = retries.wait(client, &contents, why)?;
+        contents = retries.wait(client, &contents, err)?;
     }
 }
 

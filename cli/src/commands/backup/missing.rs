@@ -50,11 +50,11 @@ impl<'a> Missing<'a> {
             return Ok(());
         }
         match read() {
-            Err(why) if is_unavailable(&why) => {
-                self.find_unserved(&why)?;
+            Err(err) if is_unavailable(&err) => {
+                self.find_unserved(&err)?;
                 let mut found = self.found.lock();
                 if !found.unserved.contains(&partition) {
-                    found.data.insert(MissingData::new(partition, format!("the rest of {kind}: {why}")));
+                    found.data.insert(MissingData::new(partition, format!("the rest of {kind}: {err}")));
                 }
                 Ok(())
             }
@@ -66,7 +66,7 @@ impl<'a> Missing<'a> {
     pub(crate) fn find_unserved(&self, failure: &CliError) -> Result<(), CliError> {
         // Until a request has waited in vain, the next primary may be a moment away.
         let is_immediate =
-            matches!(failure, CliError::Rejected(why) if ["lost", "worker_failed"].contains(&&*why.code));
+            matches!(failure, CliError::Rejected(reason) if ["lost", "worker_failed"].contains(&&*reason.code));
         let hopeless: &[&str] =
             if is_immediate { &["lost"] } else { &["lost", "unserved", "stalled", "opening", "unknown"] };
         let mut found = self.found.lock();
@@ -97,7 +97,7 @@ impl<'a> Missing<'a> {
 
 /// Returns whether a request failed because of one partition.
 pub(crate) fn is_unavailable(error: &CliError) -> bool {
-    matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_consistent_snapshot(error)
+    matches!(error, CliError::Rejected(reason) if UNAVAILABLE.contains(&&*reason.code)) && !needs_new_consistent_snapshot(error)
 }
 
 /// Returns whether the backup has to start again with a new consistent snapshot. That is the case if a primary no longer has

@@ -173,8 +173,8 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     let scope = Scope::new(client, args)?;
     if archive.manifest.is_one_moment && !scope.has_cuts {
-        let why = "this backup needs 0.1.12 on all nodes, and the present data format. Nothing was changed. Upgrade first";
-        return Err(CliError::Backup(why.into()));
+        let reason = "this backup needs 0.1.12 on all nodes, and the present data format. Nothing was changed. Upgrade first";
+        return Err(CliError::Backup(reason.into()));
     }
     if (args.replace || args.overwrite) && !scope.has_cuts {
         eprintln!(
@@ -261,11 +261,11 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         write_files(client, &archive, &files, &scope, unfinished, &counts)
     });
 
-    written.map_err(|why| match unfinished(client) {
-        Ok(None) => why,
-        Ok(Some(_)) => CliError::Backup(format!("{why}; {}", interrupted_text(&counts, replaces))),
+    written.map_err(|reason| match unfinished(client) {
+        Ok(None) => reason,
+        Ok(Some(_)) => CliError::Backup(format!("{reason}; {}", interrupted_text(&counts, replaces))),
         Err(_) => CliError::Backup(format!(
-            "{why}; unless `tumen status` shows otherwise, {}",
+            "{reason}; unless `tumen status` shows otherwise, {}",
             interrupted_text(&counts, replaces)
         )),
     })?;
@@ -334,16 +334,16 @@ fn check_records(
     let checking = bar(files.clone().map(|file| file.records).sum(), "checking {bar:30} {pos}/{len} records");
     for file in files {
         let path = format!("{}?check=true{}", path(file), scope.query());
-        send(client, archive, file, &path, |_, records| checking.inc(records)).map_err(|why| {
+        send(client, archive, file, &path, |_, records| checking.inc(records)).map_err(|reason| {
             let advice = if has_entities(file) {
                 ". Deploy a program that can read it, or add --unreadable"
             } else {
                 ""
             };
             // A check changes nothing, whatever its error claims.
-            let why = if let CliError::Rejected(why) = why { why.message } else { why.to_string() };
+            let reason = if let CliError::Rejected(reason) = reason { reason.message } else { reason.to_string() };
             CliError::Backup(format!(
-                "{} cannot be restored: {why}. The restore has not begun{advice}",
+                "{} cannot be restored: {reason}. The restore has not begun{advice}",
                 file.name
             ))
         })?;
@@ -378,18 +378,18 @@ fn interrupted_text(counts: &FileResults, replaces: bool) -> String {
 pub(crate) fn unfinished(client: &Client) -> Result<Option<UnfinishedRestore>, CliError> {
     match client.get::<RestoreStatus>("/restore") {
         Ok(status) => Ok(status.value.unfinished),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(None),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(None),
         Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
 /// The end of any restore starts the application, and that of a part would start it without the rest.
 fn check_not_awaited(client: &Client) -> Result<(), CliError> {
     if unfinished(client)?.is_some_and(|restore| restore.source == AWAITED) {
-        let why = "this cluster waits for a whole backup, and would start its application with only this part. Nothing \
+        let reason = "this cluster waits for a whole backup, and would start its application with only this part. Nothing \
             was changed. Restore without --entity and --partition, and add --hold-effects for a drill";
-        return Err(CliError::Backup(why.into()));
+        return Err(CliError::Backup(reason.into()));
     }
     Ok(())
 }
@@ -399,10 +399,10 @@ fn unknown_kinds<'a>(client: &Client, kinds: &'a BTreeSet<String>) -> Result<Vec
     let mut unknown = Vec::new();
     for kind in kinds {
         match client.get::<serde_json::Value>(&format!("/entities/{}?limit=1", encoded(kind))) {
-            Err(CliError::Rejected(why)) if why.code == "not_found" => unknown.push(kind.as_str()),
+            Err(CliError::Rejected(err)) if err.code == "not_found" => unknown.push(kind.as_str()),
             // A paused cluster lists no keys, but it knows its kinds.
             Ok(_) | Err(CliError::Rejected(_)) => {}
-            Err(why) => return Err(why),
+            Err(err) => return Err(err),
         }
     }
     Ok(unknown)
@@ -428,11 +428,11 @@ fn check_unfinished(client: &Client, begin: &BeginRestore, args: &RestoreArgs) -
             )))
         }
         Ok(unfinished) => Ok(unfinished.is_some()),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Err(CliError::Backup(format!(
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Err(CliError::Backup(format!(
             "the node at {} runs a release before 0.1.2, whose application would run on half-restored data. Nothing was changed. Upgrade all nodes first",
             client.base()
         ))),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -476,7 +476,7 @@ fn write_files(
         if data.iter().any(|file| has_entities(file)) && !archive.manifest.keeps_messages {
             match client.delete(&format!("/backup/messages?restore={}{}", unfinished.id, scope.query())) {
                 // A node of an older version has no messages.
-                Err(CliError::Rejected(why)) if why.code == "method_not_allowed" => {}
+                Err(CliError::Rejected(reason)) if reason.code == "method_not_allowed" => {}
                 dropped => dropped?,
             }
         }
@@ -512,7 +512,7 @@ fn check_no_messages(client: &Client) -> Result<(), CliError> {
             "the entities of this cluster send messages ({waiting} wait, {delayed} are delayed, {dead} are dead letters), which \
              would count twice for restored entities. Nothing was changed. --drop-messages replaces them by those of the backup"
         ))),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(()),
+        Err(CliError::Rejected(reason)) if reason.code == "not_found" => Ok(()),
         found => found.map(drop),
     }
 }
@@ -676,10 +676,10 @@ fn post_piece(client: &Client, path: &str, lines: &[u8]) -> Result<Restored, Cli
     loop {
         match client.post_bytes::<Restored>(path, lines) {
             Ok(done) => return Ok(done.value),
-            Err(CliError::Rejected(why)) if why.code == "overloaded" && begun.elapsed() < RETRY_TIMEOUT => {
+            Err(CliError::Rejected(err)) if err.code == "overloaded" && begun.elapsed() < RETRY_TIMEOUT => {
                 std::thread::sleep(RETRY_DELAY);
             }
-            Err(why) => return Err(why),
+            Err(err) => return Err(err),
         }
     }
 }

@@ -86,9 +86,9 @@ impl StateCommand {
                 }
                 let done = import(client, &state, *overwrite, *dry_run)?;
                 if state.entries().next().is_none() && !common.json {
-                    let why = if state.kv.is_empty() { ", because it was exported without data" } else { "" };
+                    let reason = if state.kv.is_empty() { ", because it was exported without data" } else { "" };
                     return Ok(print_line(format_args!(
-                        "{} contains no keys{why}; nothing was changed",
+                        "{} contains no keys{reason}; nothing was changed",
                         file.display()
                     ))?);
                 }
@@ -108,7 +108,7 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
     }
 
     let mut state = client.get::<ClusterState>("/state")?.value;
-    state.check().map_err(|why| client.unexpected(why.to_string()))?;
+    state.check().map_err(|err| client.unexpected(err.to_string()))?;
 
     let missing = Missing::new(client, state.partitions.len() as u32);
     if !no_data {
@@ -132,7 +132,7 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
     if export.missing.is_empty() {
         return Ok(printed?);
     }
-    printed.unwrap_or_else(|why| print_error(&why));
+    printed.unwrap_or_else(|err| print_error(&err));
     Err(CliError::Backup(format!(
         "the export is INCOMPLETE. It lacks:{}\nIts field `missing` has this list. `tumen state import --incomplete` reads it",
         missing_text(&export.missing)
@@ -144,13 +144,13 @@ fn write_file(export: &WithGaps<ClusterState>, path: &Path) -> Result<String, Cl
     // The previous export may be the last copy of what is missing.
     let mut path = path.to_owned();
     while !export.missing.is_empty() && path.exists() && path.add_extension("incomplete") {}
-    let at = |why: io::Error| CliError::File { path: path.clone(), why: why.to_string() };
+    let at = |err: io::Error| CliError::File { path: path.clone(), reason: err.to_string() };
 
     // The file is replaced only as a whole, so that an interrupted export leaves the old one intact.
     let partial = path.with_added_extension("partial");
     let mut to = BufWriter::new(File::create(&partial).map_err(at)?);
     write(export, &mut to).map_err(at)?;
-    to.into_inner().map_err(|why| at(why.into_error()))?.sync_all().map_err(at)?;
+    to.into_inner().map_err(|err| at(err.into_error()))?.sync_all().map_err(at)?;
     std::fs::rename(&partial, &path).map_err(at)?;
 
     let state = &export.data;
@@ -186,7 +186,7 @@ fn read_partition(client: &Client, all: &mut KvState, missing: &Missing<'_>) -> 
         // The node may wait for the next primary, longer than an ordinary request may take.
         let body = BufReader::new(client.stream(&format!("/state/kv/{}?gaps=true{after}", all.partition))?);
         let WithGaps::<KvState> { missing: gaps, data: piece } =
-            serde_json::from_reader(body).map_err(|why| client.unexpected(why.to_string()))?;
+            serde_json::from_reader(body).map_err(|err| client.unexpected(err.to_string()))?;
         is_exact &= gaps.is_empty()
             && (all.entries.is_empty() || (all.epoch, all.sequence) == (piece.epoch, piece.sequence));
         missing.add(gaps);
@@ -203,11 +203,11 @@ fn read_partition(client: &Client, all: &mut KvState, missing: &Missing<'_>) -> 
 
 /// Reads an exported state from a file.
 fn read_state(path: &Path, accepts_gaps: bool) -> Result<ClusterState, CliError> {
-    let at = |why: String| CliError::File { path: path.to_owned(), why };
+    let at = |reason: String| CliError::File { path: path.to_owned(), reason };
     let read = if path == Path::new("-") { text::read(io::stdin().lock()) } else { text::read_file(path) };
-    let text = read.map_err(|why| at(format!("the file {why}")))?;
+    let text = read.map_err(|reason| at(format!("the file {reason}")))?;
     let mut state: ClusterState =
-        serde_json::from_str(&text).map_err(|why| at(format!("the file is not an exported state: {why}")))?;
+        serde_json::from_str(&text).map_err(|reason| at(format!("the file is not an exported state: {reason}")))?;
 
     if state.format == INCOMPLETE_FORMAT
         && let Ok(Gaps { missing, .. }) = serde_json::from_str(&text)
@@ -224,11 +224,11 @@ fn read_state(path: &Path, accepts_gaps: bool) -> Result<ClusterState, CliError>
     drop(text);
 
     if state == ClusterState::default() {
-        let why =
+        let reason =
             "the JSON in this file is not an exported state; use a file written by `tumen state export`";
-        return Err(at(why.to_owned()));
+        return Err(at(reason.to_owned()));
     }
-    state.check().map_err(|why| at(why.to_string()))?;
+    state.check().map_err(|reason| at(reason.to_string()))?;
     Ok(state)
 }
 
@@ -254,7 +254,7 @@ fn import(
             let piece = Import { format: FORMAT, entries: entries.clone(), overwrite, dry_run: *dry_run };
             let response = client.post::<Imported>("/state", &piece);
             let one =
-                response.map_err(|why| if done.changed { why.after_partial_change() } else { why })?.value;
+                response.map_err(|err| if done.changed { err.after_partial_change() } else { err })?.value;
             done.written += one.written;
             done.overwritten += one.overwritten;
             done.changed |= one.changed;

@@ -225,12 +225,12 @@ pub(crate) struct StartArgs {
 
 /// Keeps the text, because a parsed value would round integers above 64 bits.
 fn json(text: &str) -> Result<Box<RawValue>, String> {
-    serde_json::from_str(text).map_err(|why| why.to_string())
+    serde_json::from_str(text).map_err(|err| err.to_string())
 }
 
 /// Parses an enum value from its name in JSON.
 fn named<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
-    serde_json::from_value(Json::String(tumen::text::cleaned(text).to_owned())).map_err(|why| why.to_string())
+    serde_json::from_value(Json::String(tumen::text::cleaned(text).to_owned())).map_err(|err| err.to_string())
 }
 
 fn restart(text: &str) -> Result<Restart, String> {
@@ -411,9 +411,9 @@ fn check_knows_labels(client: &Client) -> Result<(), CliError> {
     if client.get::<Json>("/config")?.value.get("labels").is_some() {
         return Ok(());
     }
-    let why =
+    let reason =
         "labels and preferred zones need tumen 0.1.8 on all nodes; nothing changed; retry after the upgrade";
-    Err(CliError::Unexpected { url: client.base().to_owned(), why: why.to_owned() })
+    Err(CliError::Unexpected { url: client.base().to_owned(), reason: reason.to_owned() })
 }
 
 fn name_path(root: &str, name: &str) -> String {
@@ -528,7 +528,7 @@ mod tests {
     fn words_are_those_of_the_interface() {
         assert_eq!(named::<Restart>("transient"), Ok(Restart::Transient));
         assert_eq!(named::<PlacementStrategy>("least_loaded"), Ok(PlacementStrategy::LeastLoaded));
-        assert!(named::<Restart>("always").is_err_and(|why| why.contains("permanent")));
+        assert!(named::<Restart>("always").is_err_and(|err| err.contains("permanent")));
         assert_eq!(
             (json_name(Restart::Temporary), json_name(PlacementStrategy::UniformQuorum)),
             ("temporary".into(), "uniform_quorum".into())

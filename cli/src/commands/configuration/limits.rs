@@ -107,7 +107,7 @@ fn read(client: &Client) -> Result<Option<LimitSettings>, CliError> {
     match client.get(PATH) {
         Ok(response) => Ok(Some(response.value)),
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -66,11 +66,11 @@ pub(crate) fn run(client: &Client, json: bool, command: &SettingsCommand) -> Res
             let path = format!("/cluster/settings/{}", encoded(setting));
             match client.put_json(&path, &body, None) {
                 // An older node would only call the setting unknown.
-                Err(CliError::Rejected(mut why)) if setting == "lease" && lacks_lease(client) => {
-                    why.code = "older_nodes".into();
-                    why.message =
+                Err(CliError::Rejected(mut reason)) if setting == "lease" && lacks_lease(client) => {
+                    reason.code = "older_nodes".into();
+                    reason.message =
                         "the contacted node runs a version before 0.1.6; upgrade all nodes first".into();
-                    Err(CliError::Rejected(why))
+                    Err(CliError::Rejected(reason))
                 }
                 response => show(&response?, json, change_text),
             }
@@ -83,9 +83,9 @@ pub(crate) fn run(client: &Client, json: bool, command: &SettingsCommand) -> Res
 pub(crate) fn differences(client: &Client) -> Result<Vec<String>, CliError> {
     match client.get::<ClusterSettings>("/cluster/settings") {
         Ok(response) => Ok(response.value.settings.into_iter().filter_map(|one| one.advice).collect()),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -94,12 +94,12 @@ pub(crate) fn lease(client: &Client) -> Result<Option<ClusterLease>, CliError> {
     match client.get("/cluster/lease") {
         Ok(response) => Ok(Some(response.value)),
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
 fn lacks_lease(client: &Client) -> bool {
-    matches!(client.get::<ClusterLease>("/cluster/lease"), Err(CliError::Rejected(why)) if why.code == "not_found")
+    matches!(client.get::<ClusterLease>("/cluster/lease"), Err(CliError::Rejected(reason)) if reason.code == "not_found")
 }
 
 fn settings_table(response: &ClusterSettings) -> String {

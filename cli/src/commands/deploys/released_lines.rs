@@ -10,10 +10,10 @@ fn every_released_command_line_still_parses() {
     let lines = include_str!("released_lines.txt").lines().filter(|line| line.starts_with("tumen "));
     let mut rejected = Vec::new();
     for line in lines {
-        if let Err(why) = Cli::try_parse_from(line.split_whitespace())
-            && why.kind() != ErrorKind::DisplayHelp
+        if let Err(err) = Cli::try_parse_from(line.split_whitespace())
+            && err.kind() != ErrorKind::DisplayHelp
         {
-            rejected.push(format!("{line}\n{why}"));
+            rejected.push(format!("{line}\n{err}"));
         }
     }
     assert!(rejected.is_empty(), "{}", rejected.join("\n"));

@@ -9,14 +9,14 @@ use crate::commands::output::show;
 pub(crate) fn run(client: &Client, json: bool) -> Result<(), CliError> {
     match client.post("/cluster/upgrade", &serde_json::json!({})) {
         Ok(response) => show(&response, json, upgrade_text),
-        Err(CliError::Rejected(mut why)) if why.code == "not_found" => {
-            why.code = "older_nodes".into();
-            why.message =
+        Err(CliError::Rejected(mut err)) if err.code == "not_found" => {
+            err.code = "older_nodes".into();
+            err.message =
                 "the contacted node runs tumen 0.1.1 or older; nothing changed; upgrade all nodes first"
                     .into();
-            Err(CliError::Rejected(why))
+            Err(CliError::Rejected(err))
         }
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -24,9 +24,9 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<(), CliError> {
 pub(crate) fn data_format(client: &Client) -> Result<Option<ClusterFormat>, CliError> {
     match client.get::<ClusterFormat>("/cluster/format") {
         Ok(response) => Ok(Some(response.value)),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(None),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(None),
         Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

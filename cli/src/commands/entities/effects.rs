@@ -67,8 +67,8 @@ impl EffectsCommand {
         if matches!(self, Self::Hold { all: true, .. } | Self::Release { projections: true, .. })
             && !client.get::<RestoreSupport>("/backup")?.value.has_cuts
         {
-            let why = "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
-            return Err(CliError::Backup(why.into()));
+            let reason = "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
+            return Err(CliError::Backup(reason.into()));
         }
         match self {
             Self::List(args) => return list(client, args),
@@ -94,9 +94,9 @@ pub(crate) fn hold(client: &Client, all: bool) -> Result<(), CliError> {
 pub(crate) fn held(client: &Client) -> Result<Option<String>, CliError> {
     let hold = match client.get::<Hold>(HOLD) {
         Ok(hold) if hold.value.held || hold.value.all => hold.value,
-        Err(CliError::Rejected(why)) if why.code == "not_found" => return Ok(None),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => return Ok(None),
         Ok(_) | Err(CliError::Unexpected { .. }) => return Ok(None),
-        Err(why) => return Err(why),
+        Err(err) => return Err(err),
     };
     let others = if hold.all { "schedules, timers, tasks and " } else { "" };
     let exempt = if hold.projections_released { "; projections run" } else { "" };

@@ -237,7 +237,7 @@ pub(crate) fn printable(text: &str) -> String {
 fn call(client: &Client, args: &CallArgs) -> Result<(), CliError> {
     let body = match &args.file {
         Some(path) => {
-            std::fs::read(path).map_err(|why| CliError::File { path: path.clone(), why: why.to_string() })?
+            std::fs::read(path).map_err(|err| CliError::File { path: path.clone(), reason: err.to_string() })?
         }
         None => args.body.clone().unwrap_or_default().into_bytes(),
     };
@@ -261,14 +261,14 @@ fn list_unreadable(client: &Client, kind: &str, json: bool) -> Result<(), CliErr
     for text in BufReader::new(client.stream(&format!("/state/entities/{}", encoded(kind)))?).lines() {
         let text = text?;
         match serde_json::from_str(&text).map_err(io::Error::from)? {
-            ExportLine { error: Some(why), .. } => return Err(CliError::Rejected(why)),
+            ExportLine { error: Some(reason), .. } => return Err(CliError::Rejected(reason)),
             ExportLine { end: Some(_), .. } if json => return Ok(()),
             ExportLine { end: Some(readable), .. } => {
                 return Ok(print_line(format!("{count} of {} entities cannot be read.", count + readable))?);
             }
-            ExportLine { key, unreadable: Some(why), .. } => {
+            ExportLine { key, unreadable: Some(reason), .. } => {
                 count += 1;
-                print_line(if json { text } else { format!("{key:?}: {why}") })?;
+                print_line(if json { text } else { format!("{key:?}: {reason}") })?;
             }
             ExportLine { .. } => {}
         }

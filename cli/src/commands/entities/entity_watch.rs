@@ -37,14 +37,14 @@ pub(crate) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
     while left != Some(0) {
         let cause = match stream.next() {
             Some(Ok(StreamEvent { name, data, .. })) if name == "failed" => {
-                let why = serde_json::from_str::<ErrorBody>(&data)
-                    .map_err(|why| client.unexpected(why.to_string()))?
+                let reason = serde_json::from_str::<ErrorBody>(&data)
+                    .map_err(|reason| client.unexpected(reason.to_string()))?
                     .error;
                 // The node can't read the next event, and another connection wouldn't change that.
-                if why.code == "rejected" {
-                    return Err(CliError::Rejected(why));
+                if reason.code == "rejected" {
+                    return Err(CliError::Rejected(reason));
                 }
-                why.to_string()
+                reason.to_string()
             }
             Some(Ok(StreamEvent { id: Some(id), name, data })) => {
                 match name.as_str() {
@@ -67,7 +67,7 @@ pub(crate) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
                 continue;
             }
             Some(Ok(_)) => continue,
-            Some(Err(why)) => why.to_string(),
+            Some(Err(reason)) => reason.to_string(),
             None => format!("{} ended the stream", client.base()),
         };
 

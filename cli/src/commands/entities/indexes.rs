@@ -15,9 +15,9 @@ struct Indexes<T> {
 pub(crate) fn of_cluster(client: &Client) -> Result<Vec<IndexStatus>, CliError> {
     match client.get::<Indexes<IndexStatus>>("/cluster/indexes") {
         Ok(response) => Ok(response.value.indexes),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn of_cluster(client: &Client) -> Result<Vec<ProjectionStatus>, CliEr
     match client.get::<Projections>("/cluster/projections") {
         Ok(response) => Ok(response.value.projections),
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

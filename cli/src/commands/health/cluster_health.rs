@@ -105,9 +105,9 @@ pub(crate) fn reasons_where(
 ) -> Result<Vec<HealthReason>, CliError> {
     match client.get::<ClusterHealth>("/health/cluster") {
         Ok(health) => Ok(health.value.reasons.into_iter().filter(|reason| fits(&reason.code)).collect()),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -238,8 +238,8 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         for note in notes {
             print_line(format_args!("note: {note}"))?;
         }
-        for (name, why) in &survey.not_asked {
-            print_line(format_args!("note: the view of {name} is missing: {why}"))?;
+        for (name, cause) in &survey.not_asked {
+            print_line(format_args!("note: the view of {name} is missing: {cause}"))?;
         }
     }
 
@@ -280,9 +280,9 @@ fn compare_views(client: &Client) -> Result<(Cluster, Survey, Vec<Finding>), Cli
 fn unreached_seeds(client: &Client) -> Result<Vec<UnreachedSeed>, CliError> {
     match client.get::<Seeds>("/cluster/seeds") {
         Ok(seeds) => Ok(seeds.value.unreached),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -290,8 +290,8 @@ fn unreached_seeds(client: &Client) -> Result<Vec<UnreachedSeed>, CliError> {
 pub(crate) fn not_ready_reason(client: &Client) -> Result<Option<String>, CliError> {
     match client.get::<Ready>("/ready") {
         Ok(_) => Ok(None),
-        Err(CliError::Rejected(why)) if why.code == "not_ready" => Ok(Some(why.message)),
-        Err(why) => Err(why),
+        Err(CliError::Rejected(err)) if err.code == "not_ready" => Ok(Some(err.message)),
+        Err(err) => Err(err),
     }
 }
 
@@ -299,9 +299,9 @@ pub(crate) fn not_ready_reason(client: &Client) -> Result<Option<String>, CliErr
 pub(crate) fn violations(client: &Client) -> Result<Invariants, CliError> {
     match client.get::<Invariants>("/invariants") {
         Ok(seen) => Ok(seen.value),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Invariants::default()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Invariants::default()),
         Err(CliError::Unexpected { .. }) => Ok(Invariants::default()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -310,9 +310,9 @@ pub(crate) fn lost_partitions(client: &Client) -> Result<Vec<Partition>, CliErro
     match client.get::<Partitions>("/partitions?lost=true") {
         // A node that does not know this parameter lists all partitions.
         Ok(listed) => Ok(listed.value.partitions.into_iter().filter(|partition| partition.lost).collect()),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -579,8 +579,8 @@ fn shortages(survey: &Survey) -> Vec<Finding> {
     found.into_values().collect()
 }
 
-fn not_ready_finding(why: &str) -> Finding {
-    let what = format!("The contacted node is not ready: {why}.");
+fn not_ready_finding(reason: &str) -> Finding {
+    let what = format!("The contacted node is not ready: {reason}.");
     Finding {
         code: "not_ready",
         node: None,
@@ -689,7 +689,7 @@ mod tests {
                 let line =
                     command.replace("{address}", "127.0.0.1:1").replace("replication N", "replication 3");
                 let parsed = <crate::commands::Cli as clap::Parser>::try_parse_from(line.split_whitespace());
-                assert_eq!(parsed.err().map(|why| why.to_string()), None, "{command}");
+                assert_eq!(parsed.err().map(|reason| reason.to_string()), None, "{command}");
             }
         }
     }

@@ -38,7 +38,7 @@ pub(crate) fn of_cluster(client: &Client) -> Result<Option<Margin>, CliError> {
     match client.get::<Margin>("/cluster/margin") {
         Ok(response) => Ok(Some(response.value)),
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -51,17 +51,17 @@ pub(crate) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
     let mut printed_at = begun;
 
     loop {
-        let why = match client.get::<Ready>(&args.path()) {
+        let reason = match client.get::<Ready>(&args.path()) {
             Ok(ready) => {
                 let shown = show(&ready, args.common.json, |_| "ready".to_owned());
                 return ignore_broken_pipe(shown.map(|()| ExitCode::SUCCESS));
             }
-            Err(why) if may_pass(&why) && begun.elapsed() < args.wait => why,
-            Err(why) => return Err(why),
+            Err(reason) if may_pass(&reason) && begun.elapsed() < args.wait => reason,
+            Err(reason) => return Err(reason),
         };
 
         if printed_at.elapsed() >= PRINT_EVERY {
-            print_error(&format!("waiting: {why}"));
+            print_error(&format!("waiting: {reason}"));
             printed_at = Instant::now();
         }
         std::thread::sleep(CHECK_EVERY);
@@ -71,7 +71,7 @@ pub(crate) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
 /// A wrong certificate, or another program on the port, stays wrong.
 fn may_pass(error: &CliError) -> bool {
     match error {
-        CliError::Rejected(why) => ["not_ready", "stopping", "overloaded"].contains(&why.code.as_str()),
+        CliError::Rejected(reason) => ["not_ready", "stopping", "overloaded"].contains(&reason.code.as_str()),
         other => matches!(other, CliError::Unreachable { .. } | CliError::NoResponse { .. }),
     }
 }

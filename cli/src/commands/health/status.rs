@@ -130,7 +130,7 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
         ["nodes", &state_counts(&nodes)],
         ["voters", &voter_list(&nodes, margin.as_ref())],
         ["partitions", &served_text(served, stats.total_partitions, &lost)],
-        ["this node", &unready.map_or_else(|| "ready".to_owned(), |why| format!("not ready: {why}"))],
+        ["this node", &unready.map_or_else(|| "ready".to_owned(), |cause| format!("not ready: {cause}"))],
     ];
     // An outage of the arbiter is the cause of what the other lines show.
     for reason in arbiter {

@@ -52,7 +52,7 @@ pub(crate) fn follow(
                     print_line(line)?;
                     left = left.map(|left| left - 1);
                 }
-                Some(Err(why)) => break why.to_string(),
+                Some(Err(reason)) => break reason.to_string(),
                 None => break format!("{} ended the stream", client.base()),
             }
         };
@@ -70,9 +70,9 @@ pub(crate) fn reconnect(client: &Client, path: &str) -> Result<Events, CliError>
         std::thread::sleep(wait);
         match client.events(path) {
             Ok(stream) => return Ok(stream),
-            Err(why) if begun.elapsed() >= RECONNECT_TIMEOUT => {
+            Err(err) if begun.elapsed() >= RECONNECT_TIMEOUT => {
                 print_error(&format!("giving up after {}", RECONNECT_TIMEOUT.show()));
-                return Err(why);
+                return Err(err);
             }
             Err(_) => wait = WAITS.next(wait),
         }
@@ -99,8 +99,8 @@ fn event_text(event: &Event) -> String {
             )
         }
         Event::NodeDown { node, boot, reason } => {
-            let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            format!("node down         {node} (boot {boot}){why}")
+            let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            format!("node down         {node} (boot {boot}){cause}")
         }
         Event::NodeRemoved { node, boot } => {
             format!("node removed      {node} (boot {boot}): it is no longer a member")
@@ -111,9 +111,9 @@ fn event_text(event: &Event) -> String {
         Event::PartitionMoved { partition, from, to, epoch, version, reason, .. } => {
             let from = node(from);
             let to = node(to);
-            let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             format!(
-                "partition moved   {partition} from {from} to {to} (epoch {epoch}, version {version}){why}"
+                "partition moved   {partition} from {from} to {to} (epoch {epoch}, version {version}){cause}"
             )
         }
         Event::PartitionCopies { partition, added, removed, version, .. } => {
@@ -141,7 +141,7 @@ fn event_text(event: &Event) -> String {
             format!("handover started  {partition} from {from} to {to} ({bytes} bytes)")
         }
         Event::HandoverFinished { partition, from, to, bytes, took_ms, failed } => {
-            let how = failed.as_ref().map_or_else(String::new, |why| format!(", failed: {why}"));
+            let how = failed.as_ref().map_or_else(String::new, |cause| format!(", failed: {cause}"));
             format!("handover finished {partition} from {from} to {to} ({bytes} bytes in {took_ms} ms){how}")
         }
         Event::PartitionLost { partition, epoch } => {
@@ -152,11 +152,11 @@ fn event_text(event: &Event) -> String {
             let of = node.as_deref().unwrap_or("the cluster");
             let is = status.map_or_else(|| "no longer a member".to_owned(), |status| status.to_string());
             let was = was.map_or_else(String::new, |was| format!(", it was {was}"));
-            let why = |label: &str, codes: &[String]| match codes {
+            let cause = |label: &str, codes: &[String]| match codes {
                 [] => String::new(),
                 codes => format!("; {label}{}", codes.join(", ")),
             };
-            format!("health            {of} is {is}{was}{}{}", why("", reasons), why("no longer: ", cleared))
+            format!("health            {of} is {is}{was}{}{}", cause("", reasons), cause("no longer: ", cleared))
         }
         Event::Leader { leader, term } => format!("leader            {} in term {term}", node(leader)),
         Event::Missed { count } => {

@@ -164,7 +164,7 @@ fn list(client: &Client, list: &str, entity: Option<&str>, args: &ListArgs) -> R
         if args.common.json {
             return Ok(print_line(serde_json::json!(found))?);
         }
-        let returned = found.returned.map(|why| format!("returned ({why}); ")).unwrap_or_default();
+        let returned = found.returned.map(|reason| format!("returned ({reason}); ")).unwrap_or_default();
         let message = format!("{} {}", found.name, found.message);
         let from = found.from.unwrap_or_else(|| "-".into());
         let last = if are_delayed { time_until(found.since_unix_ms) } else { returned + &found.error };
@@ -222,9 +222,9 @@ fn order(
     for id in &ids {
         match carry_out(id) {
             Ok(()) => count += 1,
-            Err(CliError::Rejected(why)) if args.all && why.code == "not_found" => {}
-            Err(why) if count > 0 => return Err(why.after_partial_change()),
-            Err(why) => return Err(why),
+            Err(CliError::Rejected(err)) if args.all && err.code == "not_found" => {}
+            Err(err) if count > 0 => return Err(err.after_partial_change()),
+            Err(err) => return Err(err),
         }
     }
 

@@ -33,8 +33,8 @@ pub(crate) fn report_after_loss(client: &Client, json: bool) -> Result<(), CliEr
         Ok(check) if check == MessageCheck::default() => {}
         Ok(check) if json => print_error(&check_text(&check)),
         Ok(check) => print_line(check_text(&check))?,
-        Err(why) => {
-            print_error(&format!("sent messages were not compared: {why}; run `tumen messages check` later"));
+        Err(err) => {
+            print_error(&format!("sent messages were not compared: {err}; run `tumen messages check` later"));
         }
     }
     Ok(())
@@ -46,7 +46,7 @@ fn check_once_open(client: &Client) -> Result<MessageCheck, CliError> {
         let check = client.get::<MessageCheck>(PATH).map(|response| response.value);
         let is_opening = match &check {
             Ok(check) => !check.unanswered.is_empty(),
-            Err(CliError::Rejected(why)) => why.code == "no_plan",
+            Err(CliError::Rejected(reason)) => reason.code == "no_plan",
             Err(_) => false,
         };
         if !is_opening || Instant::now() >= deadline {

@@ -66,9 +66,9 @@ pub(crate) fn imbalance(client: &Client) -> Result<Option<(String, &'static str)
 fn read(client: &Client) -> Result<ChildBalance, CliError> {
     match client.get(PATH) {
         Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(ChildBalance::default()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(ChildBalance::default()),
         Err(CliError::Unexpected { .. }) => Ok(ChildBalance::default()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

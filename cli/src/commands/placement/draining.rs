@@ -82,7 +82,7 @@ pub(crate) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
     let mut responses = Vec::new();
     for node in &nodes {
         let response = client.post::<Json>(&drain_path(node), &order);
-        responses.push(response.map_err(|why| after_others(responses.len(), why))?);
+        responses.push(response.map_err(|err| after_others(responses.len(), err))?);
     }
 
     for (node, response) in nodes.iter().zip(responses) {
@@ -133,10 +133,10 @@ fn follow(
         std::thread::sleep(POLL_EVERY);
         match client.get(&path) {
             Ok(newest) => (progress, responded_at) = (newest, Instant::now()),
-            Err(why @ CliError::Rejected(_)) if responded_at.elapsed() >= SILENCE_MAX => return Err(why),
-            Err(why) if responded_at.elapsed() >= SILENCE_MAX => {
+            Err(err @ CliError::Rejected(_)) if responded_at.elapsed() >= SILENCE_MAX => return Err(err),
+            Err(err) if responded_at.elapsed() >= SILENCE_MAX => {
                 print_error(&remaining_text(&progress.value));
-                return Err(why);
+                return Err(err);
             }
             Err(_) => {}
         }
@@ -151,7 +151,7 @@ fn follow(
 pub(crate) fn undrain(client: &Client, json: bool, target: &Target) -> Result<(), CliError> {
     for (done, node) in target.nodes(client)?.iter().enumerate() {
         let response = client.delete_if::<Undrained>(&drain_path(node), None);
-        let response = response.map_err(|why| after_others(done, why))?;
+        let response = response.map_err(|err| after_others(done, err))?;
         show(&response, json, |Undrained { version, node, changed, .. }| match changed {
             true => format!("version {version}: {node} is no longer drained and receives its share again"),
             false => format!("{node} is not drained; nothing was changed"),
@@ -165,8 +165,8 @@ fn drain_path(node: &str) -> String {
 }
 
 /// Returns the error of an order that has followed `done` others.
-fn after_others(done: usize, why: CliError) -> CliError {
-    if done > 0 { why.after_partial_change() } else { why }
+fn after_others(done: usize, err: CliError) -> CliError {
+    if done > 0 { err.after_partial_change() } else { err }
 }
 
 /// Changes the weight of a running node.
@@ -185,7 +185,7 @@ fn parse_as<T: serde::de::DeserializeOwned>(
     client: &Client,
     response: ParsedResponse<Json>,
 ) -> Result<ParsedResponse<T>, CliError> {
-    let value = serde_json::from_value(response.value).map_err(|why| client.unexpected(why.to_string()))?;
+    let value = serde_json::from_value(response.value).map_err(|err| client.unexpected(err.to_string()))?;
     Ok(ParsedResponse { raw: response.raw, value, caveat: response.caveat })
 }
 

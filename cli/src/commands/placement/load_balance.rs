@@ -31,7 +31,7 @@ pub(crate) fn read(client: &Client) -> Result<LoadBalance, CliError> {
     match client.get("/balance/load") {
         Ok(response) => Ok(response.value),
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(LoadBalance::default()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -104,11 +104,11 @@ fn check_outside(dir: &Path, to: &Path) -> Result<(), CliError> {
     let absolute = std::path::absolute(to).map_err(file_error(to))?;
     let existing = absolute.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
     if existing.is_some_and(|existing| existing.starts_with(&dir)) {
-        let why = format!(
+        let reason = format!(
             "this is inside {}, which must not change; choose another place with --to",
             dir.display()
         );
-        return Err(CliError::File { path: to.to_owned(), why });
+        return Err(CliError::File { path: to.to_owned(), reason });
     }
     Ok(())
 }
@@ -182,5 +182,5 @@ fn read(
         take(piece).map_err(io::Error::other)
     });
     bar.finish_and_clear();
-    report.map_err(|why| why.downcast().unwrap_or_else(file_error(dir)))
+    report.map_err(|err| err.downcast().unwrap_or_else(file_error(dir)))
 }

@@ -82,9 +82,9 @@ impl SetAsideCommand {
 pub(crate) fn of_cluster(client: &Client) -> Result<SetAsideList, CliError> {
     match client.get(PATH) {
         Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(SetAsideList::default()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(SetAsideList::default()),
         Err(CliError::Unexpected { .. }) => Ok(SetAsideList::default()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
@@ -107,7 +107,7 @@ fn remove(client: &Client, args: &RemoveArgs, mut entries: Vec<SetAside>) -> Res
     }
     for (nth, entry) in entries.iter().enumerate() {
         let removed = client.delete(&format!("{PATH}/{}/{}", encoded(&entry.node), encoded(&entry.name)));
-        removed.map_err(|why| if nth > 0 { why.after_partial_change() } else { why })?;
+        removed.map_err(|err| if nth > 0 { err.after_partial_change() } else { err })?;
     }
     let text = match &entries[..] {
         _ if args.common.json => serde_json::json!({ "removed": entries }).to_string(),

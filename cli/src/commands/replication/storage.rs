@@ -15,9 +15,9 @@ const NAMED_MAX: usize = 5;
 pub(crate) fn of_cluster(client: &Client) -> Result<ClusterStorage, CliError> {
     match client.get::<ClusterStorage>("/cluster/storage") {
         Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(ClusterStorage::default()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(ClusterStorage::default()),
         Err(CliError::Unexpected { .. }) => Ok(ClusterStorage::default()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

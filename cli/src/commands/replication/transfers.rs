@@ -22,9 +22,9 @@ pub(crate) fn list(client: &Client, json: bool) -> Result<(), CliError> {
 pub(crate) fn catching_up(client: &Client) -> Result<Vec<NodeCatchUp>, CliError> {
     match client.get::<CatchingUp>("/moves") {
         Ok(progress) => Ok(progress.value.catching_up),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

@@ -91,8 +91,8 @@ pub(crate) fn run(CertsArgs { dir, command }: CertsArgs) -> ExitCode {
             drop(print_line(text));
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            print_error(&why);
+        Err(err) => {
+            print_error(&err);
             ExitCode::FAILURE
         }
     }

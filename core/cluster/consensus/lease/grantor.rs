@@ -187,7 +187,7 @@ impl Grantor {
         let mut releases_changed = false;
         let decision = match self.decide(now, request, newest, &mut releases_changed) {
             Ok(granted) => granted,
-            Err(why) => Decision::Refused(why),
+            Err(err) => Decision::Refused(err),
         };
         RequestOutcome {
             reply: Reply { to: request.from.clone(), number: request.number, decision },

@@ -128,7 +128,7 @@ impl Holder {
                 Decision::Granted { term, length, newest } => {
                     self.apply_grant(now, reply.number, term, length, newest);
                 }
-                Decision::Refused(why) => self.apply_denial(now, reply.number, why),
+                Decision::Refused(reason) => self.apply_denial(now, reply.number, reason),
             }
         }
         self.publish_changes(now, former_end)
@@ -266,11 +266,11 @@ impl Holder {
         self.next_request_at = if self.has_unsent_releases { self.next_request_at.min(next) } else { next };
     }
 
-    fn apply_denial(&mut self, now: MonotonicTime, number: u64, why: LeaseDenial) {
+    fn apply_denial(&mut self, now: MonotonicTime, number: u64, reason: LeaseDenial) {
         if number != self.last_number {
             return;
         }
-        match &why {
+        match &reason {
             LeaseDenial::NotLeader { leader } => self.leader.clone_from(leader),
             // The leader counts a lease as expired only after its holder does. If this node still holds it, its clock
             // stood still, as it does while a hypervisor pauses the machine, or its process was mistaken for dead.
@@ -284,7 +284,7 @@ impl Holder {
             }
             LeaseDenial::NoQuorum | LeaseDenial::NotReady | LeaseDenial::NotMember | LeaseDenial::Leaving => {}
         }
-        self.refusal = Some(why);
+        self.refusal = Some(reason);
         self.next_request_at = self.next_request_at.min(now + self.config.retry_every());
     }
 

@@ -99,8 +99,8 @@ fn grant_reply(request: &Request, term: u64, length: Duration, newest: u64) -> R
     Reply { to: request.from.clone(), number: request.number, decision }
 }
 
-fn rejection_reply(request: &Request, why: LeaseDenial) -> Reply {
-    Reply { to: request.from.clone(), number: request.number, decision: Decision::Refused(why) }
+fn rejection_reply(request: &Request, reason: LeaseDenial) -> Reply {
+    Reply { to: request.from.clone(), number: request.number, decision: Decision::Refused(reason) }
 }
 
 /// `b` has applied snapshot 1, in which it is primary under epoch 1.

@@ -82,8 +82,8 @@ fn without_a_running_older_node_the_numbering_follows_from_its_services() {
     let snapshot = cluster(&[&["+recovery", "child:mail", "cache", "credits", WORKER_KIND]]);
     let grown = program(&["bonus", "credits"], &["cache"]);
     assert_eq!(grown.kind_ids_of(&snapshot), Ok(kind_ids(&["credits"])));
-    let why = program(&["credits"], &[]).kind_ids_of(&snapshot).unwrap_err().to_string();
-    assert!(why.contains("deploy a program that still has `cache`"), "{why}");
+    let reason = program(&["credits"], &[]).kind_ids_of(&snapshot).unwrap_err().to_string();
+    assert!(reason.contains("deploy a program that still has `cache`"), "{reason}");
     let mut without_data = snapshot;
     without_data.groups[0].assignments[0].members.clear();
     assert_eq!(program(&[], &[]).kind_ids_of(&without_data), Ok(kind_ids(&[])));
@@ -115,8 +115,8 @@ fn a_running_older_node_tells_which_of_its_workers_are_replicated() {
 fn older_nodes_that_differ_are_an_error_unless_one_is_gone_or_a_witness() {
     let mut snapshot = cluster(&[&["credits"], &["bonus", "credits"]]);
     let known = program(&["bonus", "credits"], &[]);
-    let why = known.kind_ids_of(&snapshot).unwrap_err().to_string();
-    assert!(why.contains("[credits] on a and [bonus, credits] on b"), "{why}");
+    let reason = known.kind_ids_of(&snapshot).unwrap_err().to_string();
+    assert!(reason.contains("[credits] on a and [bonus, credits] on b"), "{reason}");
     snapshot.members[1].status = Status::Away;
     assert_eq!(known.kind_ids_of(&snapshot), Ok(kind_ids(&["credits"])));
     (snapshot.members[1].status, snapshot.members[1].info.weight) = (Status::Up, 0);

@@ -235,8 +235,8 @@ fn after_the_switch_an_older_node_is_refused_unless_its_cluster_is_the_one_that_
     };
     let older = |member_of| Greeting { member_of, ..greeting("b", 1) };
     for member_of in [None, Some(cluster(1, 3)), Some(cluster(2, 1))] {
-        let why = switched(3).check_peer(&older(member_of)).unwrap_err().to_string();
-        assert!(why.contains("start b with tumen 0.1.2 or later"), "{why}");
+        let reason = switched(3).check_peer(&older(member_of)).unwrap_err().to_string();
+        assert!(reason.contains("start b with tumen 0.1.2 or later"), "{reason}");
     }
     assert_eq!(switched(1).check_peer(&older(Some(cluster(2, 3)))), Ok(()));
     let mut newer = greeting("c", 1);

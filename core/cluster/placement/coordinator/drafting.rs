@@ -474,9 +474,9 @@ impl Coordinator {
             ..snapshot.clone()
         };
 
-        if let Err(why) = self.kinds.record(snapshot, &mut next) {
-            if self.proposals.record_error(why.to_string()) {
-                self.kinds_failure = Some(why);
+        if let Err(err) = self.kinds.record(snapshot, &mut next) {
+            if self.proposals.record_error(err.to_string()) {
+                self.kinds_failure = Some(err);
             }
             self.proposals.pause_until(now.moment + UNKNOWN_KINDS_PAUSE);
             return Vec::new();

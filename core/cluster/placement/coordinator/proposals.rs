@@ -160,8 +160,8 @@ impl Proposals {
     }
 
     /// Stores why a snapshot failed. Returns whether the reason differs from the last one.
-    pub(super) fn record_error(&mut self, why: String) -> bool {
-        self.last_error.replace(why) != self.last_error
+    pub(super) fn record_error(&mut self, reason: String) -> bool {
+        self.last_error.replace(reason) != self.last_error
     }
 
     /// Returns whether the outcome of a proposed snapshot is not known yet.

@@ -76,7 +76,7 @@ impl World {
                     queue.extend(actions.into_iter().map(|action| (to.clone(), action)));
                 }
                 Action::Up(route, _) => self.log.push(format!("{at}: {} via {}", route.peer.node, route.via)),
-                Action::Down(route, why) => self.log.push(format!("{at}: {} {why:?}", route.peer.node)),
+                Action::Down(route, reason) => self.log.push(format!("{at}: {} {reason:?}", route.peer.node)),
                 Action::Receive { from, body, .. } => self.log.push(format!("{at}: {} from {from}", body[0])),
             }
         }

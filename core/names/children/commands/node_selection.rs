@@ -92,8 +92,8 @@ impl StartCommands {
         };
 
         let assigned = |node| Change::Assigned { name: name.clone(), claim_number, node };
-        let refused = |why: String| {
-            let reason = Reason::StartFailed(why);
+        let refused = |cause: String| {
+            let reason = Reason::StartFailed(cause);
             Change::Released { name: name.clone(), claim_number, reason }
         };
 
@@ -105,13 +105,13 @@ impl StartCommands {
             Selection::PlacementFailed(fault) => {
                 let selection = self.pick_node(directory, name, child, &PlacementStrategy::Uniform);
                 let Selection::Node(node) = selection else { return Err(MonotonicTime::MAX) };
-                actions.push(Action::DefaultPlacementUsed { name: name.clone(), why: fault });
+                actions.push(Action::DefaultPlacementUsed { name: name.clone(), reason: fault });
                 Ok(assigned(node))
             }
             // A node with the labels may join at any time, so even a first start waits.
             Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => Err(MonotonicTime::MAX),
-            Selection::NoNode(why) if is_first && now >= task.since + self.config.choose_within => {
-                Ok(refused(format!("no node was selected: {why}")))
+            Selection::NoNode(cause) if is_first && now >= task.since + self.config.choose_within => {
+                Ok(refused(format!("no node was selected: {cause}")))
             }
             Selection::NoNode(_) if is_first => Err(task.since + self.config.choose_within),
             // A user's placement may depend on more than the members, so it is asked again after a while.
@@ -137,10 +137,10 @@ impl StartCommands {
         match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(node) => (Some(node), Vec::new()),
             Selection::NoNode(_) => (None, Vec::new()),
-            Selection::PlacementFailed(why) => {
+            Selection::PlacementFailed(reason) => {
                 match self.pick_node(directory, name, child, &PlacementStrategy::Uniform) {
                     Selection::Node(node) => {
-                        (Some(node), vec![Action::DefaultPlacementUsed { name: name.clone(), why }])
+                        (Some(node), vec![Action::DefaultPlacementUsed { name: name.clone(), reason }])
                     }
                     Selection::NoNode(_) | Selection::PlacementFailed(_) => (None, Vec::new()),
                 }
@@ -149,10 +149,10 @@ impl StartCommands {
     }
 
     /// Returns why no node is selected for a child.
-    pub(super) fn why_unplaced(&self, directory: &Directory, name: &Name, child: &Child) -> Option<String> {
+    pub(super) fn reason_unplaced(&self, directory: &Directory, name: &Name, child: &Child) -> Option<String> {
         match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(_) => None,
-            Selection::NoNode(why) => Some(why),
+            Selection::NoNode(reason) => Some(reason),
             Selection::PlacementFailed(fault) => Some(fault.to_string()),
         }
     }

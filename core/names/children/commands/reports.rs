@@ -29,8 +29,8 @@ impl StartCommands {
             NodeReport::Started { name, claim_number, actor } => {
                 self.handle_started(directory, from, name, claim_number, actor)
             }
-            NodeReport::NotStarted { name, claim_number, why } => {
-                self.handle_end(now, directory, from, name, claim_number, End::NotStarted(why))
+            NodeReport::NotStarted { name, claim_number, reason } => {
+                self.handle_end(now, directory, from, name, claim_number, End::NotStarted(reason))
             }
             NodeReport::Ended { name, claim_number, exit, handed } => self.handle_end(
                 now,
@@ -40,9 +40,9 @@ impl StartCommands {
                 claim_number,
                 End::Exited { exit, handed, is_runtime_rejection: false },
             ),
-            NodeReport::Refused { name, claim_number, why, handed } => {
+            NodeReport::Refused { name, claim_number, reason, handed } => {
                 let end =
-                    End::Exited { exit: Some(Exit::Failed(why)), handed: Some(handed), is_runtime_rejection: true };
+                    End::Exited { exit: Some(Exit::Failed(reason)), handed: Some(handed), is_runtime_rejection: true };
                 self.handle_end(now, directory, from, name, claim_number, end)
             }
             NodeReport::Restarted { name, claim_number, handed } => {
@@ -140,9 +140,9 @@ impl StartCommands {
             end,
             End::NotStarted(ChildStartError::Refused(_)) | End::Exited { is_runtime_rejection: true, .. }
         );
-        let failure = |mut why: String| {
-            why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
-            Failure { number: claim_number, node: from.clone(), is_start, is_runtime_rejection, why }
+        let failure = |mut cause: String| {
+            cause.truncate(cause.floor_char_boundary(FAILURE_LEN_MAX));
+            Failure { number: claim_number, node: from.clone(), is_start, is_runtime_rejection, why: cause }
         };
         let released = |reason| Change::Released { name: name.clone(), claim_number, reason };
         let unassigned =
@@ -159,30 +159,30 @@ impl StartCommands {
                 unassigned(Blameless::LeaseLost.into())
             }
             // The child is not at fault, and another node may be able to run it.
-            (_, End::NotStarted(why @ (ChildStartError::NoSuchKind | ChildStartError::Full))) => {
+            (_, End::NotStarted(cause @ (ChildStartError::NoSuchKind | ChildStartError::Full))) => {
                 self.histories.entry(name.clone()).or_default().unfit_nodes.insert(from.clone());
-                unassigned(Reason::StartFailed(why.to_string()))
+                unassigned(Reason::StartFailed(cause.to_string()))
             }
             // The caller has no time for another try. It receives the error, and the name becomes free.
-            (_, End::NotStarted(why @ ChildStartError::TimedOut)) if is_first => {
-                released(Reason::StartFailed(why.to_string()))
+            (_, End::NotStarted(cause @ ChildStartError::TimedOut)) if is_first => {
+                released(Reason::StartFailed(cause.to_string()))
             }
-            (_, End::NotStarted(why)) if is_first => {
-                self.change_after_first_start(now, directory, &name, failure(why.to_string()))
+            (_, End::NotStarted(cause)) if is_first => {
+                self.change_after_first_start(now, directory, &name, failure(cause.to_string()))
             }
             // Only an instance that has stopped gracefully has moved. Any other start would be a restart.
-            (ChildStatus::Stopping { .. }, End::Exited { exit: Some(Exit::Failed(why)), .. })
+            (ChildStatus::Stopping { .. }, End::Exited { exit: Some(Exit::Failed(cause)), .. })
                 if child.spec.restart == Restart::Temporary =>
             {
-                released(Reason::Crashed(why))
+                released(Reason::Crashed(cause))
             }
             (ChildStatus::Stopping { moves: true, .. }, _) => {
                 match directory.tree_record(&name).map(|it| it.phase) {
-                    Some(Phase::Failing(why)) if child.spec.restart == Restart::Temporary => {
-                        released(Reason::Crashed(why))
+                    Some(Phase::Failing(cause)) if child.spec.restart == Restart::Temporary => {
+                        released(Reason::Crashed(cause))
                     }
-                    Some(Phase::Failing(why)) => {
-                        self.change_after_failure(now, child, &name, failure(why), handed)
+                    Some(Phase::Failing(cause)) => {
+                        self.change_after_failure(now, child, &name, failure(cause), handed)
                     }
                     Some(Phase::Held) if child.spec.restart == Restart::Temporary => released(Reason::Normal),
                     // The failure of a sibling doesn't count against this child's limit.
@@ -193,15 +193,15 @@ impl StartCommands {
                     }
                 }
             }
-            (_, End::NotStarted(why)) => {
-                self.change_after_failure(now, child, &name, failure(why.to_string()), handed)
+            (_, End::NotStarted(cause)) => {
+                self.change_after_failure(now, child, &name, failure(cause.to_string()), handed)
             }
             (_, End::Restarted { .. }) => unassigned(Blameless::Restarted.into()),
             (_, End::Exited { exit, .. }) => {
                 let exit = exit.unwrap_or_else(|| Exit::Failed("its node no longer has it".into()));
                 match (exit, child.spec.restart) {
                     (Exit::Normal, Restart::Transient | Restart::Temporary) => released(Reason::Normal),
-                    (Exit::Failed(why), Restart::Temporary) => released(Reason::Crashed(why)),
+                    (Exit::Failed(cause), Restart::Temporary) => released(Reason::Crashed(cause)),
                     (exit, _) => {
                         match self.change_after_failure(
                             now,
@@ -235,7 +235,7 @@ enum End {
 impl End {
     fn is_lease_lost(&self) -> bool {
         match self {
-            Self::NotStarted(why) => why.blameless() == Some(Blameless::LeaseLost),
+            Self::NotStarted(reason) => reason.blameless() == Some(Blameless::LeaseLost),
             Self::Exited { exit: Some(exit), .. } => exit.blameless() == Some(Blameless::LeaseLost),
             Self::Exited { .. } | Self::Restarted { .. } => false,
         }

@@ -69,8 +69,8 @@ impl StartCommands {
     /// Returns why a child does not run, unless it is only starting or moving.
     pub fn trouble_of(&self, directory: &Directory, name: &Name) -> Option<ChildTrouble> {
         let Some(claim) = directory.get(name) else {
-            let PermanentlyFailed { spec, why, is_complete, .. } = self.given_up.get(name)?;
-            let detail = format!("{why}; start it again{}", way_to_dismiss(name));
+            let PermanentlyFailed { spec, why: reason, is_complete, .. } = self.given_up.get(name)?;
+            let detail = format!("{reason}; start it again{}", way_to_dismiss(name));
             let spec = Arc::clone(spec);
             return Some(ChildTrouble { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
         };
@@ -89,19 +89,19 @@ impl StartCommands {
             return Some(ChildTrouble { spec, trouble, detail, can_restart: false });
         }
         if is_unplaced && !self.is_first_start(name, child) {
-            let detail = self.why_unplaced(directory, name, child)?;
+            let detail = self.reason_unplaced(directory, name, child)?;
             return Some(ChildTrouble { spec, trouble: Trouble::LacksKind, detail, can_restart: false });
         }
 
         let history = self.histories.get(name)?;
-        let Failure { node, is_start, why, .. } = history.failure()?;
+        let Failure { node, is_start, why: reason, .. } = history.failure()?;
         let pauses_long = self.policy_of(child).pause(history.consecutive(), 0) > Duration::from_secs(1);
         let trouble = match is_start {
             true => Trouble::FailsToStart,
             false if pauses_long || history.consecutive() >= REPORT_FROM_FAILURES => Trouble::KeepsFailing,
             false => return None,
         };
-        Some(ChildTrouble { spec, trouble, detail: format!("on {}, {why}", node.node), can_restart: true })
+        Some(ChildTrouble { spec, trouble, detail: format!("on {}, {reason}", node.node), can_restart: true })
     }
 
     /// True while the child has never run, and the caller of its start waits for the result.
@@ -142,7 +142,7 @@ impl StartCommands {
         failure: Failure,
         handed: Option<Bytes>,
     ) -> Change {
-        let Failure { number: claim_number, node, why, .. } = failure.clone();
+        let Failure { number: claim_number, node, why: reason, .. } = failure.clone();
         let limit = if failure.is_runtime_rejection || (failure.is_start && self.could_have_stayed(name)) {
             None
         } else {
@@ -153,15 +153,15 @@ impl StartCommands {
         history.handle_failed(now, failure, limit);
 
         if let Some(RestartLimit { restarts_max, window }) = limit.filter(|limit| history.exceeds(*limit)) {
-            let why = format!("after {restarts_max} restarts within {window:?}: {why} (on {})", node.node);
-            return Change::Released { name: name.clone(), claim_number, reason: Reason::GivenUp(why) };
+            let reason = format!("after {restarts_max} restarts within {window:?}: {reason} (on {})", node.node);
+            return Change::Released { name: name.clone(), claim_number, reason: Reason::GivenUp(reason) };
         }
 
         let mut jitter = StableHasher::new();
         jitter.write_u64(stable_hash(name.as_bytes()));
         jitter.write_u64(claim_number.0);
         history.paused_until = Some(now + policy.pause(history.consecutive(), jitter.finish()));
-        Change::Unassigned { name: name.clone(), claim_number, reason: Reason::Crashed(why), handed }
+        Change::Unassigned { name: name.clone(), claim_number, reason: Reason::Crashed(reason), handed }
     }
 
     /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not
@@ -173,13 +173,13 @@ impl StartCommands {
 
     /// Returns the change that records a child which `release` abandons.
     pub(super) fn record_permanent_failure(&mut self, directory: &Directory, release: &Change) -> Option<Change> {
-        let Change::Released { name, reason: Reason::GivenUp(why), .. } = release else { return None };
+        let Change::Released { name, reason: Reason::GivenUp(reason), .. } = release else { return None };
         let claim = directory.get(name)?;
         self.given_up.record(&PermanentlyFailed {
             name: name.clone(),
             spec: Arc::clone(&claim.child()?.spec),
             value: claim.value.clone(),
-            why: why.clone(),
+            why: reason.clone(),
             is_complete: true,
         })
     }

@@ -68,7 +68,7 @@ impl TestPrimary {
                     self.events.extend(self.directory.apply(&change));
                     actions.extend(self.commands.handle_applied(now, &self.directory, &change));
                 }
-                Action::DefaultPlacementUsed { why, .. } => self.faults.push(why),
+                Action::DefaultPlacementUsed { reason, .. } => self.faults.push(reason),
                 Action::Send { .. } | Action::WakeAt(_) => {}
             }
         }
@@ -138,9 +138,9 @@ impl TestPrimary {
         assert_eq!(self.claim(), None, "nothing is tracked");
         match self.events.last() {
             Some(crate::names::registry::directory::DirectoryEvent::Unregistered {
-                reason: Reason::StartFailed(why),
+                reason: Reason::StartFailed(reason),
                 ..
-            }) => why.clone(),
+            }) => reason.clone(),
             other => panic!("{other:?}"),
         }
     }
@@ -158,8 +158,8 @@ fn without_a_suitable_node_every_strategy_refuses_a_first_start() {
         primary.tick(at(900));
         assert!(primary.claim().is_some(), "{placing}: a plan may be on its way here");
         primary.tick(at(1_000));
-        let why = primary.refusal();
-        assert!(why.starts_with("no node was selected: "), "{placing}: {why}");
+        let reason = primary.refusal();
+        assert!(reason.starts_with("no node was selected: "), "{placing}: {reason}");
     }
 }
 

@@ -381,10 +381,10 @@ impl Forest {
         let unsettled = || family.unsettled.iter().map(|name| &self.entries[name]);
         let own = || unsettled().filter(|entry| led.contains(&directory_of(&entry.record.name)));
         let escalated = own().find_map(|entry| match &entry.record.phase {
-            Phase::Escalated(why) if owner.stage == ClaimStage::Running && !has_older_members => {
+            Phase::Escalated(reason) if owner.stage == ClaimStage::Running && !has_older_members => {
                 let keeps =
                     self.notes.suspended(&entry.record.name).is_some_and(|it| it.note.outlasts_escalation);
-                Some(if keeps { Action::FailKeepingState(why.clone()) } else { Action::Fail(why.clone()) })
+                Some(if keeps { Action::FailKeepingState(reason.clone()) } else { Action::Fail(reason.clone()) })
             }
             _ => None,
         });

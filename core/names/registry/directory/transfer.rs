@@ -244,8 +244,8 @@ mod tests {
             let events = apply_all(&mut directory, &changes);
             let reason = Reason::Conflict(Some(comes.holder.clone()));
             assert!(
-                matches!(&events[0], DirectoryEvent::Unregistered { holder: Some(by), reason: why, will_restart: false, .. }
-                if *by == here.holder && *why == reason)
+                matches!(&events[0], DirectoryEvent::Unregistered { holder: Some(by), reason: cause, will_restart: false, .. }
+                if *by == here.holder && *cause == reason)
             );
             assert!(
                 matches!(&events[1], DirectoryEvent::Registered { holder: by, .. } if *by == comes.holder)

@@ -82,10 +82,10 @@ impl Directory {
                 record.phase = Phase::Held;
                 changes.extend(self.validate_move(name));
             }
-            Action::Fail(why) | Action::FailKeepingState(why) if stage == ClaimStage::Running => {
+            Action::Fail(reason) | Action::FailKeepingState(reason) if stage == ClaimStage::Running => {
                 // With another id the child has no children. So they stop, and their failure is escalated only once.
                 record.id = record.id.wrapping_add(1);
-                record.phase = Phase::Failing(why.clone());
+                record.phase = Phase::Failing(reason.clone());
                 changes.extend(self.validate_move(name));
                 if matches!(action, Action::Fail(_)) {
                     let note = Note { cause: Cause::Escalated, ..Note::of(self, name, Cause::Escalated) };
@@ -145,9 +145,9 @@ impl Directory {
                 let has_failed = matches!(reason, Reason::Crashed(_) | Reason::GivenUp(_) | Reason::NodeDown);
 
                 let phase = if has_failed && !is_terminated && record.rules().escalates {
-                    let mut why = format!("its child {name} failed: {reason}");
-                    why.truncate(why.floor_char_boundary(crate::names::children::commands::FAILURE_LEN_MAX));
-                    Phase::Escalated(why)
+                    let mut cause = format!("its child {name} failed: {reason}");
+                    cause.truncate(cause.floor_char_boundary(crate::names::children::commands::FAILURE_LEN_MAX));
+                    Phase::Escalated(cause)
                 } else if record.link.is_some() && self.meta(&permanently_failed::key_of(name)).is_some() {
                     Phase::GivenUp
                 } else {

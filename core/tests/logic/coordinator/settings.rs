@@ -103,8 +103,8 @@ fn an_invalid_setting_or_one_that_a_member_does_not_know_is_refused() {
     assert_eq!(world.snapshot().users().spec.strategy, before.users().spec.strategy);
     world.start_older(4);
     world.pass(ms(6000));
-    let why = world.set(SetMode(Mode::Strong)).unwrap_err();
-    assert_eq!(why, AskError::OlderNodes(vec![name(4)]));
+    let reason = world.set(SetMode(Mode::Strong)).unwrap_err();
+    assert_eq!(reason, AskError::OlderNodes(vec![name(4)]));
     assert_eq!(world.snapshot().users().spec.mode, Mode::Sync);
 }
 

@@ -476,8 +476,8 @@ impl Storm {
         if state != self.primary().replica.state {
             return Err("the replica's state differs".into());
         }
-        if let Some(why) = self.contradicted.take() {
-            return Err(why);
+        if let Some(reason) = self.contradicted.take() {
+            return Err(reason);
         }
         if let Some(job) = state.torn {
             return Err(format!("the compare-and-set {job} was applied to what it had not compared with"));

@@ -116,7 +116,7 @@ fn verify(
         Err(Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. })) => {
             Err(CertificateError::InvalidPurpose)
         }
-        Err(Error::InvalidCertificate(why)) => Err(why),
+        Err(Error::InvalidCertificate(reason)) => Err(reason),
         Err(other) => panic!("{other}"),
     }
 }

@@ -25,7 +25,7 @@ fn open(text: &str, window: Duration) -> Arc<dyn Arbiter> {
 
 /// Returns the record or the error.
 async fn read(arbiter: &dyn Arbiter) -> String {
-    arbiter.read().await.map_or_else(|why| why.to_string(), |record| record.unwrap().text)
+    arbiter.read().await.map_or_else(|reason| reason.to_string(), |record| record.unwrap().text)
 }
 
 /// Calls as a node does, until the record or the error contains this text.

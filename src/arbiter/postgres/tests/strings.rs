@@ -20,7 +20,7 @@ pub(super) fn parse(text: &str, home: Option<&Path>) -> Result<DatabaseUrl, UrlE
 }
 
 fn accept(text: &str) -> DatabaseUrl {
-    parse(text, None).unwrap_or_else(|why| panic!("{text} {why}"))
+    parse(text, None).unwrap_or_else(|err| panic!("{text} {err}"))
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn each_other_parameter_is_accepted_or_refused_by_its_name() {
         sslnegotiation=direct sslpassword=a target_session_attrs=standby target_session_attrs=prefer-standby";
     for pair in refused.split(' ') {
         let (name, _) = pair.split_once('=').unwrap();
-        let why = parse(&format!("//db?{pair}"), None).err().expect(pair).to_string();
-        assert!(why.contains(name), "{pair}: {why}");
+        let reason = parse(&format!("//db?{pair}"), None).err().expect(pair).to_string();
+        assert!(reason.contains(name), "{pair}: {reason}");
     }
     assert!(matches!(parse("service=shop", None), Err(UrlError::Unsupported { .. })));
     assert!(matches!(parse("host='db", None), Err(UrlError::OpenQuote)));
@@ -146,8 +146,8 @@ fn a_wrong_or_unsupported_variable_is_named() {
     let heeded = "PGSSLMODE PGSSLCERT PGSSLKEY PGSSLCERTMODE PGSSLSNI PGSSLNEGOTIATION PGSSLMINPROTOCOLVERSION \
         PGSSLMAXPROTOCOLVERSION PGCHANNELBINDING";
     for name in heeded.split(' ') {
-        let why = with_variables("", &format!("{name}=a")).err().expect(name).to_string();
-        assert!(why.contains(name), "{why}");
+        let reason = with_variables("", &format!("{name}=a")).err().expect(name).to_string();
+        assert!(reason.contains(name), "{reason}");
     }
 
     let url = with_variables("", "PGSSLCRL=a PGSSLCRLDIR= PGSERVICE=a").unwrap();

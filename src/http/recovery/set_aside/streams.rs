@@ -36,7 +36,7 @@ pub(crate) async fn files(State(app): State<AppState>, uri: Uri) -> Result<Body,
         let name = name.clone();
         async move {
             let piece =
-                node.inquiries().set_aside.read(&holder, name, place).await.map_err(|why| why.to_string())?;
+                node.inquiries().set_aside.read(&holder, name, place).await.map_err(|err| err.to_string())?;
             Ok(piece.map(|piece| {
                 let next = match piece.is_last {
                     true => FilePlace { file: place.file + 1, offset: 0 },
@@ -93,7 +93,7 @@ where
             let (frame, next) = match reading?.await {
                 Some(Ok(Some((frame, next)))) => (frame, Some(next)),
                 Some(Ok(None)) => (Frame::End, None),
-                Some(Err(why)) => (Frame::Failed(why), None),
+                Some(Err(reason)) => (Frame::Failed(reason), None),
                 None => (Frame::Failed("the contacted node stops".to_owned()), None),
             };
             Some((Ok::<_, Infallible>(frame.encode()), next))

@@ -10,7 +10,7 @@ use crate::http::requests::error_response::ErrorResponse;
 /// Returns several parameters as the fields of a struct. A field is text, a whole number, a flag or an enum without data, and
 /// may be optional.
 pub(crate) fn fields<T: DeserializeOwned>(uri: &Uri) -> Result<T, ErrorResponse> {
-    T::deserialize(Query(uri)).map_err(|why| ErrorResponse::bad_request(why.to_string()))
+    T::deserialize(Query(uri)).map_err(|err| ErrorResponse::bad_request(err.to_string()))
 }
 
 struct Query<'a>(&'a Uri);

@@ -99,11 +99,11 @@ pub(super) async fn serve(
         };
     };
 
-    if let Some(why) = rules.refusal(&target) {
+    if let Some(reason) = rules.refusal(&target) {
         if guard.overrides_hook(&mut request, required) {
             return run_checked(request, next).await;
         }
-        return guard.reject(&request, forbidden("forbidden", &why));
+        return guard.reject(&request, forbidden("forbidden", &reason));
     }
 
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
@@ -158,9 +158,9 @@ pub(super) fn refuse(
             "foreign",
             "the request comes from a page of another origin; list it with Builder::allow_origins",
         ),
-        Some(why) => {
-            let code = why.code().to_owned();
-            let response = ErrorResponse::from(why).into_response();
+        Some(reason) => {
+            let code = reason.code().to_owned();
+            let response = ErrorResponse::from(reason).into_response();
             if response.status().is_client_error() {
                 return response;
             }
@@ -230,8 +230,8 @@ async fn wait_for_rejection(access: Access) -> ErrorResponse {
                 return forbidden("forbidden", message).after_possible_change();
             }
             Err(_) => {
-                let why = "the application has not confirmed that it still allows it";
-                return Error::StreamCut(why.to_owned()).into();
+                let reason = "the application has not confirmed that it still allows it";
+                return Error::StreamCut(reason.to_owned()).into();
             }
         }
     }

@@ -45,7 +45,7 @@ impl AdmittedByHook {
                 Ok(is_admitted) => decisions.push(is_admitted),
                 // The hook has called an entity that has since been deleted.
                 Err(Error::NoSuchEntity) => decisions.push(false),
-                Err(why) => failure = Some(why),
+                Err(reason) => failure = Some(reason),
             }
         }
         drop(decided);
@@ -55,8 +55,8 @@ impl AdmittedByHook {
         if (refused == 0 && failure.is_none()) || self.guard.overrides_hook(request, &[Role::Read]) {
             return Ok(0);
         }
-        if let Some(why) = failure {
-            return Err(Box::new(undecided(why)));
+        if let Some(reason) = failure {
+            return Err(Box::new(undecided(reason)));
         }
 
         let mut decisions = decisions.into_iter();
@@ -76,10 +76,10 @@ impl AdmittedByHook {
 }
 
 /// Only the text of an error with a status of 4xx is meant for the client.
-fn undecided(why: Error) -> Response {
+fn undecided(err: Error) -> Response {
     let message =
-        format!("the application could not decide on an entity of this page ({}); retry", why.code());
-    let response = ErrorResponse::from(why).into_response();
+        format!("the application could not decide on an entity of this page ({}); retry", err.code());
+    let response = ErrorResponse::from(err).into_response();
     if response.status().is_client_error() {
         return response;
     }

@@ -60,7 +60,7 @@ pub(super) async fn pass_messages(
                     Ok(message @ (Message::Text(_) | Message::Binary(_))) => unread.push(message),
                     Ok(Message::Ping(_) | Message::Pong(_)) => {}
                     Ok(Message::Close(frame)) => return frame,
-                    Err(why) => return closing_for(why),
+                    Err(err) => return closing_for(err),
                 }
                 is_answered = true;
                 continue;

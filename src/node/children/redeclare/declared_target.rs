@@ -106,14 +106,14 @@ impl DeclaredTarget {
     /// Returns why a version can't start, as far as that shows without an attempt.
     pub(super) fn obstacle(&self, node: &Node, version: &Version) -> Option<String> {
         let names = node.names();
-        if let Err(why) = names.check_needs(&version.spec) {
-            return Some(why.to_string());
+        if let Err(err) = names.check_needs(&version.spec) {
+            return Some(err.to_string());
         }
         let present = self.in_force(node)?;
         if present.count != version.count
-            && let Err(why) = node.shard_client().sets.check_keeps_state(&self.name, version.count)
+            && let Err(err) = node.shard_client().sets.check_keeps_state(&self.name, version.count)
         {
-            return Some(why.to_string());
+            return Some(err.to_string());
         }
 
         // Without a node for either version there is nothing to lose.
@@ -176,7 +176,7 @@ impl DeclaredTarget {
         let past = node.runtime().lease_guard().actor_tracker().past_of(&actor_name(child, &self.declared.spec));
         (past.last_error)
             .or_else(|| Some(given_up(node, child)?.why))
-            .or_else(|| node.name_client().why_not_running(child))
+            .or_else(|| node.name_client().reason_not_running(child))
             .unwrap_or_else(|| "see the nodes' logs".to_owned())
     }
 }

@@ -69,7 +69,7 @@ impl ShardClient {
     /// # Errors
     /// There is no such set or index, or the set doesn't run until an operator acts.
     pub(crate) fn find(&self, set: &Name, target: Target) -> Result<Option<Name>> {
-        let not_started = || self.sets.obstacle(set).map_or(Ok(None), |why| Err(self.halted(set, &why)));
+        let not_started = || self.sets.obstacle(set).map_or(Ok(None), |reason| Err(self.halted(set, &reason)));
         let Some(known) = self.sets.get(set) else {
             let may_come = self.sets.declaration(set).is_some() || self.sets.table().awaits_copy();
             return if may_come { not_started() } else { Err(self.blame(set, self.sets.not_found(set))) };
@@ -82,8 +82,8 @@ impl ShardClient {
         }
         let index = target.index(record.wanted_layout());
         if index >= record.wanted {
-            let why = format!("the set {set} has {} shards, and none with the index {index}", record.wanted);
-            return Err(self.blame(set, Error::NotFound(why)));
+            let reason = format!("the set {set} has {} shards, and none with the index {index}", record.wanted);
+            return Err(self.blame(set, Error::NotFound(reason)));
         }
         if record.count != record.wanted {
             return not_started();
@@ -100,12 +100,12 @@ impl ShardClient {
     }
 
     /// Returns the error of a message that no instance has taken.
-    pub(crate) fn not_running(&self, set: &Name, why: &str) -> Error {
-        self.blame(set, Error::NotRunning(format!("{why}; nothing changed; retry later")))
+    pub(crate) fn not_running(&self, set: &Name, err: &str) -> Error {
+        self.blame(set, Error::NotRunning(format!("{err}; nothing changed; retry later")))
     }
 
-    fn halted(&self, set: &Name, why: &str) -> Error {
-        self.not_running(set, &format!("the set of shards {set} does not run: {why}"))
+    fn halted(&self, set: &Name, err: &str) -> Error {
+        self.not_running(set, &format!("the set of shards {set} does not run: {err}"))
     }
 
     /// Replaces an error if this node's own state is the cause.

@@ -35,9 +35,9 @@ impl DeclaredSet {
         mapping: Mapping,
         child: Result<(Specification, Bytes)>,
     ) -> Result<Self> {
-        let rejection = |why: String| Error::Registration(format!("the set of shards {name:?} {why}"));
+        let rejection = |err: String| Error::Registration(format!("the set of shards {name:?} {err}"));
         let (mut spec, value) = child?;
-        Kind::new(name).map_err(|why| rejection(format!("has an invalid name: {why}")))?;
+        Kind::new(name).map_err(|err| rejection(format!("has an invalid name: {err}")))?;
         if count > COUNT_MAX {
             return Err(rejection(format!("has the count {count}, and the limit is {COUNT_MAX}")));
         }
@@ -83,7 +83,7 @@ pub(crate) fn factory_of(kind: &ChildKind, sets: &[DeclaredSet], start: ChildFac
         {
             info.args = set.spec.args.clone();
         }
-        Box::pin(start(info).map_err(|why| match why {
+        Box::pin(start(info).map_err(|err| match err {
             FactoryError::Ignored => FactoryError::Failed(
                 "a shard can't decline to run, because its keys need an owner".to_owned(),
             ),

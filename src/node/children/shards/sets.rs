@@ -121,9 +121,9 @@ impl Sets {
         let snapshot = self.runtime.snapshots().newest()?;
         let mapping = self.mapping_of(set).unwrap_or_default();
         if mapping == Mapping::Consistent
-            && let Some(why) = Requirement::CONSISTENT_MAPPING.obstacle(&snapshot.members)
+            && let Some(reason) = Requirement::CONSISTENT_MAPPING.obstacle(&snapshot.members)
         {
-            return Some(why);
+            return Some(reason);
         }
         if let Some(older) = shards::older_member(&snapshot, mapping) {
             return Some(format!("sets of shards need tumen 0.1.8 on all nodes; upgrade {older} first"));

@@ -165,7 +165,7 @@ impl Trees {
                 let actor = actor_name(name, &child.spec);
                 actor_tracker.remember_restart(&actor);
                 match reason {
-                    Reason::Crashed(why) => actor_tracker.remember_error(&actor, why),
+                    Reason::Crashed(cause) => actor_tracker.remember_error(&actor, cause),
                     Reason::NodeDown => actor_tracker.remember_error(&actor, "its node was lost"),
                     _ => {}
                 }

@@ -43,14 +43,14 @@ pub(crate) fn unfit_hosts(node: &Node) -> impl Fn(&NodeName, &Kind) -> bool + Se
 /// Reports the last failure of a family that has never started here, if that child runs on another node.
 pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
     let actor_tracker = node.runtime().lease_guard().actor_tracker();
-    let Starts::Failed { child, why, at } = actor_tracker.own_starts().of(family)? else { return None };
+    let Starts::Failed { child, reason, at } = actor_tracker.own_starts().of(family)? else { return None };
     let child = node.name_client().child_info(&child)?;
     let host = &child.stage.holder()?.node.node;
     if at.elapsed() > COUNTS_FOR {
         return None;
     }
 
-    let detail = format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {why}", node.name());
+    let detail = format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {reason}", node.name());
     let reported = actor_tracker.report(actor_name(&child.name, &child.spec), Trouble::FailsToStart, detail);
     let mover = node.names().mover().clone();
     let here = node.id().clone();

@@ -180,7 +180,7 @@ impl Trial {
 
             let text = node
                 .name_client()
-                .why_not_running(&child.name)
+                .reason_not_running(&child.name)
                 .unwrap_or_else(|| RolloutBlocker::too_early().text);
             return Some(RolloutBlocker { text, is_of_release: !(is_old_kind && fails_on_eldest) });
         };
@@ -253,7 +253,7 @@ impl Trial {
 
         self.reported = own_failures::report(node, &family);
         let error = match own_starts {
-            Some(Starts::Failed { why, .. }) => Some(why),
+            Some(Starts::Failed { reason, .. }) => Some(reason),
             _ => actor_tracker.past_of(&actor).last_error,
         };
         let error = error

@@ -131,7 +131,7 @@ impl Agreements {
                     return Ok(Some(other_values(&boot.node, &self.own_name, &key)));
                 }
                 Ok(_) => {}
-                Err(why) => result = Err(why),
+                Err(err) => result = Err(err),
             }
         }
         result
@@ -232,8 +232,8 @@ impl Remote<'_> {
         message: MessageId,
         request: &(impl Serialize + Sync),
     ) -> Result<R, CallError> {
-        let body = encode(request, Encoding::Positional).map_err(|why| refused(why.to_string()))?;
-        decode(&self.call(message, body).await?, Encoding::Positional).map_err(|why| refused(why.to_string()))
+        let body = encode(request, Encoding::Positional).map_err(|err| refused(err.to_string()))?;
+        decode(&self.call(message, body).await?, Encoding::Positional).map_err(|err| refused(err.to_string()))
     }
 }
 
@@ -246,8 +246,8 @@ impl IndexSource for Remote<'_> {
         Box::pin(async move {
             let find = Find { index: self.address, range, wanted: Wanted::Rows { limit: 1, is_descending } };
             let findings: Findings = self.request(FIND, &find).await?;
-            if let Some(why) = findings.refusal() {
-                return Err(refused(why));
+            if let Some(reason) = findings.refusal() {
+                return Err(refused(reason));
             }
             let row = findings.rows.first().and_then(|row| split_value(self.index.info().parts, row));
             Ok(row.map(|(value, key)| IndexRow { value: value.into(), key: key.into() }))

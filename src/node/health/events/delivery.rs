@@ -92,12 +92,12 @@ fn call(handle: &Handle, mut events: EventSource, mut callback: Callback, stoppi
         let Some(Some(event)) = handle.block_on(next) else { return };
         // A panic can leave only the function's own state inconsistent.
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| callback(&event))) {
-            let why = panic.downcast_ref::<&str>().map(|why| (*why).to_owned());
-            let why = why.or_else(|| panic.downcast_ref::<String>().cloned());
-            let why = why.unwrap_or_else(|| "unknown reason".to_owned());
+            let reason = panic.downcast_ref::<&str>().map(|reason| (*reason).to_owned());
+            let reason = reason.or_else(|| panic.downcast_ref::<String>().cloned());
+            let reason = reason.unwrap_or_else(|| "unknown reason".to_owned());
             tracing::error!(
                 event = Event::from(&event.kind).name(),
-                why,
+                why = reason,
                 "event callback panicked, it still receives later events"
             );
         }

@@ -189,17 +189,17 @@ impl ExploredCluster {
         let (builder, mut simulation) = self.prepare_boot(CLIENT_NUMBER, CLIENT.to_owned());
         simulation.always_uses_disk = false;
         let client = self.saboteur.start(None, builder.into_client(), simulation).await;
-        let client = client.unwrap_or_else(|why| panic!("the client did not start: {why}"));
+        let client = client.unwrap_or_else(|err| panic!("the client did not start: {err}"));
         self.state.lock().client = Some(client);
     }
 
     async fn wait_until_ready(&self) {
         self.settle().await;
         let begun = Instant::now();
-        while let Some(why) = self.client().not_ready() {
+        while let Some(reason) = self.client().not_ready() {
             assert!(
                 begun.elapsed() < SETTLE_WITHIN,
-                "the client is not ready after {SETTLE_WITHIN:?}: {why}"
+                "the client is not ready after {SETTLE_WITHIN:?}: {reason}"
             );
             sleep(CHECK_EVERY).await;
         }

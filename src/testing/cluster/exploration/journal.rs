@@ -113,11 +113,11 @@ impl Journal {
     }
 
     /// The first failure counts. Later lines are its consequences, so they are not kept.
-    pub(super) fn fail(&self, why: String) {
+    pub(super) fn fail(&self, reason: String) {
         let mut state = self.state.lock();
         if !state.is_closed {
             state.is_closed = true;
-            state.failure = Some(why);
+            state.failure = Some(reason);
             self.failed.notify_one();
         }
     }

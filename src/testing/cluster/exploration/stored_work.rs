@@ -113,12 +113,12 @@ fn describe_effects(mut effects: Vec<PendingEffect>) -> String {
 
 /// Returns one line for each message.
 pub(super) fn describe_all(messages: Result<Vec<UndeliveredMessage>>, fate: &str) -> String {
-    let messages = messages.unwrap_or_else(|why| panic!("the undelivered messages can't be listed: {why}"));
+    let messages = messages.unwrap_or_else(|reason| panic!("the undelivered messages can't be listed: {reason}"));
     let describe = |UndeliveredMessage { name, to, from, error, returned, .. }| match returned {
-        Some(why) => {
+        Some(reason) => {
             let from = from.unwrap_or_default();
             format!(
-                "{name} from {to} {fate}: {from} has rejected it ({why}), and its return has failed: {error}\n"
+                "{name} from {to} {fate}: {from} has rejected it ({reason}), and its return has failed: {error}\n"
             )
         }
         None if is_effect(&to) => format!("{name} of {} {fate}: {error}\n", from.unwrap_or_default()),

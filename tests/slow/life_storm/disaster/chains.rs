@@ -41,8 +41,8 @@ impl Chain {
     pub(crate) async fn run(&self, cluster: &TestCluster, on_failure: impl Fn(String)) {
         for number in 1.. {
             for place in &self.places {
-                while let Err(why) = self.write(cluster, *place, number).await {
-                    on_failure(format!("{place:?}: {why}"));
+                while let Err(err) = self.write(cluster, *place, number).await {
+                    on_failure(format!("{place:?}: {err}"));
                     sleep(SECOND / 10).await;
                 }
                 sleep(SECOND / 1000 * cluster.random(4) as u32).await;
@@ -59,7 +59,7 @@ impl Chain {
             Place::Store => {
                 match http(cluster, through, &format!("PUT /kv/{name}"), &[], &number.to_string()).await {
                     (200..300, _) => Ok(()),
-                    (_, why) => Err(Error::failed(why)),
+                    (_, reason) => Err(Error::failed(reason)),
                 }
             }
             Place::Worker => node.call(name, Post(name.to_owned(), number)).await,
@@ -73,7 +73,7 @@ impl Chain {
     pub(crate) async fn check(&self, cluster: &TestCluster) -> Result<u64, String> {
         let mut numbers = Vec::new();
         for place in &self.places {
-            numbers.push(self.read(cluster, *place).await.map_err(|why| format!("{place:?}: {why}"))?);
+            numbers.push(self.read(cluster, *place).await.map_err(|err| format!("{place:?}: {err}"))?);
         }
 
         let is_falling = numbers.is_sorted_by(|earlier, later| earlier >= later);
@@ -92,7 +92,7 @@ impl Chain {
             Place::Store => match http(cluster, through, &format!("GET /kv/{name}"), &[], "").await {
                 (200, number) => Ok(number.parse().unwrap()),
                 (404, _) => Ok(0),
-                (_, why) => Err(Error::failed(why)),
+                (_, reason) => Err(Error::failed(reason)),
             },
             Place::Worker => node.call(name, Read(name.to_owned())).await,
             Place::SavedState => node.child::<Link>(name).number().await,

@@ -154,10 +154,10 @@ impl ChildActor {
             };
             let failure = match handled {
                 Ok(failure) => failure,
-                Err(why @ Interrupted::Failed(_)) => Some(Box::new(why.call_error())),
-                Err(why) => {
-                    casts.end(Err(why.call_error()));
-                    return Ok(Next::Interrupted(why));
+                Err(err @ Interrupted::Failed(_)) => Some(Box::new(err.call_error())),
+                Err(err) => {
+                    casts.end(Err(err.call_error()));
+                    return Ok(Next::Interrupted(err));
                 }
             };
             if state.host.wants_to_stop() {
@@ -261,11 +261,11 @@ impl ChildActor {
         };
         let reply = match handled {
             Ok(reply) => reply,
-            Err(why @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(why.call_error()),
-            Err(why) => {
+            Err(err @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(err.call_error()),
+            Err(err) => {
                 turn.measure(delivery, self.lease_guard.now().since(begun_at));
-                delivery.reply_in_place(Err(why.call_error()));
-                return Err(why);
+                delivery.reply_in_place(Err(err.call_error()));
+                return Err(err);
             }
         };
 

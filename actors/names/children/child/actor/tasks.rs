@@ -41,10 +41,10 @@ impl ChildActor {
             }
             None => Ok(None),
             Some(News::Exit(Ok(()))) => Ok(Some(Ok(()))),
-            Some(News::Exit(Err(why @ (Interrupted::Failed(_) | Interrupted::PassedOn(_))))) => {
-                Ok(Some(Err(why.into())))
+            Some(News::Exit(Err(reason @ (Interrupted::Failed(_) | Interrupted::PassedOn(_))))) => {
+                Ok(Some(Err(reason.into())))
             }
-            Some(News::Exit(Err(why))) => Err(why),
+            Some(News::Exit(Err(reason))) => Err(reason),
         }
     }
 

@@ -70,8 +70,8 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
         }
         // The cluster has continued without this node, or has not finished its restore.
         Err(CopyFailure::Incomplete) => return,
-        Err(why) => {
-            tracing::error!(%why, "last copy of the children not stored, their latest changes may be lost");
+        Err(err) => {
+            tracing::error!(why = %err, "last copy of the children not stored, their latest changes may be lost");
         }
     }
     let _ = timeout_at(deadline, record_outcome(parts, arbitration, copy_client, lineage, &outcome)).await;
@@ -87,10 +87,10 @@ pub(in crate::node::arbiter::arbitration) async fn store_late_changes(
     let (local_copy, has_changed) = refresh(parts, last).await;
     let deadline = Instant::now() + arbitration.window;
     if has_changed
-        && let Err(why) =
+        && let Err(err) =
             store_or_fail(parts, arbitration, copy_client, &local_copy, Outlook::Unknown, deadline).await
     {
-        tracing::warn!(%why, "changes during the stop not stored in the arbiter, they may be lost");
+        tracing::warn!(why = %err, "changes during the stop not stored in the arbiter, they may be lost");
     }
 }
 
@@ -138,7 +138,7 @@ async fn store_or_fail(
     // The stop may drop this future at its deadline.
     *copy_client.last_failure.lock() = Some(CopyFailure::Timeout(parts.lifecycle.stop_within));
     let outcome = storing.await;
-    *copy_client.last_failure.lock() = outcome.clone().err().filter(|why| *why != CopyFailure::Incomplete);
+    *copy_client.last_failure.lock() = outcome.clone().err().filter(|reason| *reason != CopyFailure::Incomplete);
     outcome
 }
 

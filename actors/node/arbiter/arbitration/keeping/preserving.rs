@@ -97,15 +97,15 @@ pub(super) async fn make_way(
 /// Saves a copy as a previous copy. Fails only if a retry may succeed: a full store must not keep the cluster down, or
 /// keep its copy outdated.
 async fn preserve(copy_client: &CopyClient, copy: ClusterCopy, time: UnixMillis) -> Result<(), CopyFailure> {
-    let Err(why) = copy_client.store.preserve(copy, time).await else { return Ok(()) };
-    let is_lasting = match why {
+    let Err(err) = copy_client.store.preserve(copy, time).await else { return Ok(()) };
+    let is_lasting = match err {
         CopyFailure::NoPlaceForFormer | CopyFailure::TooLarge { .. } => true,
         CopyFailure::Store(_) => copy_client.store.find_rejection().await.is_some(),
         _ => false,
     };
     if !is_lasting {
-        return Err(why);
+        return Err(err);
     }
-    tracing::error!(%why, "children of an unrelated cluster not preserved as a former copy, continuing without them");
+    tracing::error!(why = %err, "children of an unrelated cluster not preserved as a former copy, continuing without them");
     Ok(())
 }

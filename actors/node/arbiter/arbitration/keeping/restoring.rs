@@ -53,7 +53,7 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
         return Ok(None);
     }
 
-    let mut fetched = copy_client.store.read().await.map_err(|why| block_takeover(copy_client, why))?;
+    let mut fetched = copy_client.store.read().await.map_err(|err| block_takeover(copy_client, err))?;
     let is_needed = is_valid && survivor.is_none() && !arbitration.state.lock().is_ordered_to_found;
     if is_needed && fetched.exists() && fetched.copy.is_none() {
         return Err(block_takeover(copy_client, CopyFailure::Unreadable));
@@ -61,7 +61,7 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
 
     date_copy(arbitration, &mut fetched);
     let preserving = preserving::preserve_loser(parts, copy_client, histories, fetched);
-    let mut fetched = preserving.await.map_err(|why| block_takeover(copy_client, why))?;
+    let mut fetched = preserving.await.map_err(|err| block_takeover(copy_client, err))?;
     date_copy(arbitration, &mut fetched);
     Ok(Some(fetched))
 }
@@ -96,7 +96,7 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
 
     let inherited = adopt(parts, copy_client, histories, claim, fetched)
         .await
-        .map_err(|why| block_takeover(copy_client, why))?;
+        .map_err(|err| block_takeover(copy_client, err))?;
     let Some(survivor) = histories.survivor else {
         tracing::info!(children = inherited.child_count(), "restoring the arbiter's copy of the children");
         return Ok(Some(inherited.configuration_after(None, &Configuration::default()).unwrap_or_default()));
@@ -160,9 +160,9 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
 }
 
 /// Notes for health why this node does not take over.
-fn block_takeover(copy_client: &CopyClient, why: CopyFailure) -> NotRecovered {
-    let text = format!("it does not have the arbiter's copy of the children: {why}");
-    *copy_client.obstacle.lock() = Some(why);
+fn block_takeover(copy_client: &CopyClient, err: CopyFailure) -> NotRecovered {
+    let text = format!("it does not have the arbiter's copy of the children: {err}");
+    *copy_client.obstacle.lock() = Some(err);
     NotRecovered::Unable(text)
 }
 
@@ -209,11 +209,11 @@ async fn adopt(
             .await
         {
             Ok(_) => return Ok(inherited),
-            Err(why @ CopyFailure::TooLarge { .. }) => {
+            Err(err @ CopyFailure::TooLarge { .. }) => {
                 local_copy = None;
-                failure = why;
+                failure = err;
             }
-            Err(why) => failure = why,
+            Err(err) => failure = err,
         }
 
         // A swap whose response was lost may have succeeded.
@@ -273,8 +273,8 @@ pub(super) async fn restore_directories(parts: Arc<Opaque<NodeParts>>, arbitrati
                     led.into_iter().map(|directory| restore(&parts, lineage, directory, contents(directory)));
                 task::join_all(restores.collect::<Vec<_>>()).await;
             }
-            Err(why) => {
-                tracing::warn!(%why, "arbiter's copy of the children not read, retrying");
+            Err(err) => {
+                tracing::warn!(why = %err, "arbiter's copy of the children not read, retrying");
                 pause = CHECK_EVERY;
             }
         }

@@ -85,7 +85,7 @@ impl Store {
 
     async fn write_former(&self, place: usize, version: Option<&str>, text: &str) -> Result<(), CopyFailure> {
         let swap = self.places.overwrite(place, version, text, Overwrite::SettingAside);
-        swap.await.inspect_err(|why| self.note_rejection(why))?;
+        swap.await.inspect_err(|err| self.note_rejection(err))?;
         tracing::warn!(target: LOG_TARGET, place, "copy of a former cluster set aside, see `tumen cluster former-copies`");
         Ok(())
     }

@@ -50,10 +50,10 @@ impl Reader<'_> {
         let taken = match client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes::<BackupCut>(&path, b"") {
             Ok(taken) => taken.value,
             // A node of an older version takes the path for a subject, and its cluster has no messages.
-            Err(CliError::Rejected(why)) if ["not_found", "wrong_role"].contains(&&*why.code) => {
+            Err(CliError::Rejected(err)) if ["not_found", "wrong_role"].contains(&&*err.code) => {
                 BackupCut::default()
             }
-            Err(why) => return Err(why),
+            Err(err) => return Err(err),
         };
 
         let write = |target: &Target<'_>| {
@@ -160,13 +160,13 @@ pub(crate) fn read_records(
     mut on_record: impl FnMut(&[u8]) -> Result<(), CliError>,
     on_gaps: impl Fn(Vec<MissingData>),
 ) -> Result<(), CliError> {
-    let no_response = |why: String| CliError::NoResponse { url: client.base().to_owned(), why, order: false };
-    let unexpected = |why: serde_json::Error| client.unexpected(why.to_string());
+    let no_response = |reason: String| CliError::NoResponse { url: client.base().to_owned(), reason, order: false };
+    let unexpected = |reason: serde_json::Error| client.unexpected(reason.to_string());
 
     let mut lines = BufReader::new(client.stream(path)?);
     let mut line = Vec::new();
     let mut records = 0;
-    while next_line(&mut lines, &mut line).map_err(|why| no_response(why.to_string()))? {
+    while next_line(&mut lines, &mut line).map_err(|reason| no_response(reason.to_string()))? {
         // Records begin with their key or name, so these prefixes are unambiguous.
         if line.starts_with(b"{\"error\":") {
             return Err(CliError::Rejected(

@@ -40,12 +40,12 @@ impl Retries {
         &mut self,
         client: &Client,
         before: &BackupContents,
-        why: CliError,
+        err: CliError,
     ) -> Result<BackupContents, CliError> {
-        if !is_unavailable(&why) && !needs_new_consistent_snapshot(&why) && !is_node_away(&why) {
-            return Err(why);
+        if !is_unavailable(&err) && !needs_new_consistent_snapshot(&err) && !is_node_away(&err) {
+            return Err(err);
         }
-        eprintln!("warning: the backup starts over when the cluster is calm: {why}");
+        eprintln!("warning: the backup starts over when the cluster is calm: {err}");
         let first_at = *self.first_at.get_or_insert_with(Instant::now);
 
         let mut present = contents_when_back(client)?;
@@ -57,10 +57,10 @@ impl Retries {
             }
             if present.version == earlier.version {
                 self.failures += u32::from(present.version == before.version);
-                return if self.failures < FAILURES_MAX { Ok(present) } else { Err(why) };
+                return if self.failures < FAILURES_MAX { Ok(present) } else { Err(err) };
             }
         }
-        Err(CliError::Backup(format!("the cluster has kept changing for an hour: {why}")))
+        Err(CliError::Backup(format!("the cluster has kept changing for an hour: {err}")))
     }
 }
 
@@ -70,9 +70,9 @@ pub(super) fn contents_when_back(client: &Client) -> Result<BackupContents, CliE
     let mut has_warned = false;
     loop {
         match contents(client) {
-            Err(why) if is_node_away(&why) && begun.elapsed() < AWAY_MAX => {
+            Err(err) if is_node_away(&err) && begun.elapsed() < AWAY_MAX => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    eprintln!("warning: the backup waits up to {} s for its node: {why}", AWAY_MAX.as_secs());
+                    eprintln!("warning: the backup waits up to {} s for its node: {err}", AWAY_MAX.as_secs());
                 }
                 sleep(CALM_FOR / 4);
             }
@@ -84,7 +84,7 @@ pub(super) fn contents_when_back(client: &Client) -> Result<BackupContents, CliE
 /// Returns whether the contacted node is stopping, down, or not in its cluster yet. A proxy's error page is `Unexpected`.
 fn is_node_away(error: &CliError) -> bool {
     match error {
-        CliError::Rejected(why) => ["stopping", "no_plan"].contains(&&*why.code),
+        CliError::Rejected(reason) => ["stopping", "no_plan"].contains(&&*reason.code),
         other => matches!(
             other,
             CliError::Unreachable { .. } | CliError::NoResponse { .. } | CliError::Unexpected { .. }

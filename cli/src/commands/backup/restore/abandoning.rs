@@ -25,9 +25,9 @@ pub(super) fn note_missing(
 pub(crate) fn missing(client: &Client) -> Result<Option<String>, CliError> {
     match client.get::<RestoreMissing>("/restore") {
         Ok(found) => Ok(found.value.missing),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(None),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(None),
         Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 

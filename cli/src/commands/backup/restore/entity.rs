@@ -62,12 +62,12 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
         return Err(CliError::Backup(format!("the backup has no entity {id:?}. Nothing was changed")));
     };
     if !client.get::<RestoreSupport>("/backup")?.value.has_message_ids {
-        let why = "--entity needs 0.1.14 on all nodes, and the present data format. Nothing was changed. Finish the upgrade first";
-        return Err(CliError::Backup(why.into()));
+        let reason = "--entity needs 0.1.14 on all nodes, and the present data format. Nothing was changed. Finish the upgrade first";
+        return Err(CliError::Backup(reason.into()));
     }
     if !args.unreadable {
         post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?check=true"), record.as_bytes())
-            .map_err(|why| CliError::Backup(format!("{why}. Nothing was changed")))?;
+            .map_err(|reason| CliError::Backup(format!("{reason}. Nothing was changed")))?;
     }
 
     let source = format!("{} --entity {id}", super::source_of(archive));
@@ -97,9 +97,9 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let options = format!("{overdue}&drop_messages={}", args.drop_messages);
     let report = if pauses {
         on_interrupt(|| format!("interrupted: {PAUSED}"));
-        found.send_in_pause(client, &begin, &overdue, &options).map_err(|why| match unfinished(client) {
-            Ok(None) => why,
-            Ok(Some(_)) | Err(_) => CliError::Backup(format!("{why}; {PAUSED}")),
+        found.send_in_pause(client, &begin, &overdue, &options).map_err(|reason| match unfinished(client) {
+            Ok(None) => reason,
+            Ok(Some(_)) | Err(_) => CliError::Backup(format!("{reason}; {PAUSED}")),
         })?
     } else {
         on_interrupt(|| format!("interrupted: {MAY_STILL_RUN}"));

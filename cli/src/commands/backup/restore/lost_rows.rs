@@ -65,8 +65,8 @@ pub(crate) fn run(client: &Client, args: &LostRowsArgs, list: SetAsideList) -> R
 
     let dir = args.work_dir.join(format!("lost-rows-{}-{}", now_ms(), std::process::id()));
     let dir = std::path::absolute(&dir).map_err(file_error(&dir))?;
-    private_files::create_dir_all(&dir).map_err(|why| {
-        refused(&format!("{}: {why}", dir.display()), "Choose another place with --work-dir")
+    private_files::create_dir_all(&dir).map_err(|err| {
+        refused(&format!("{}: {err}", dir.display()), "Choose another place with --work-dir")
     })?;
     let shown = dir.display().to_string();
     on_interrupt(move || {
@@ -80,7 +80,7 @@ pub(crate) fn run(client: &Client, args: &LostRowsArgs, list: SetAsideList) -> R
         }
         compare(client, args, lost, &dir)
     });
-    let report = compared.map_err(|why| {
+    let report = compared.map_err(|err| {
         drop(fs::remove_dir_all(&dir));
         let pauses = !args.dry_run && end_comparison(client).is_err();
         let advice = if pauses {
@@ -88,7 +88,7 @@ pub(crate) fn run(client: &Client, args: &LostRowsArgs, list: SetAsideList) -> R
         } else {
             "Repeat the command"
         };
-        refused(&why.to_string(), advice)
+        refused(&err.to_string(), advice)
     })?;
 
     if let Some(pause) = pause {
@@ -152,13 +152,13 @@ fn download(
     entries: &[SetAside],
     dir: &Path,
 ) -> Result<Vec<LostRows>, CliError> {
-    let snapshot = client.stream("/backup/rows").map_err(|why| match why {
-        CliError::Rejected(why) if why.code == "not_found" => {
+    let snapshot = client.stream("/backup/rows").map_err(|reason| match reason {
+        CliError::Rejected(reason) if reason.code == "not_found" => {
             CliError::Backup("this needs 0.1.6 or later on all nodes".into())
         }
         other => other,
     })?;
-    let snapshot = read_all(snapshot).map_err(|why| client.unexpected(why.to_string()))?;
+    let snapshot = read_all(snapshot).map_err(|reason| client.unexpected(reason.to_string()))?;
 
     let copying =
         bar(entries.iter().map(|entry| entry.bytes).sum(), "copying {bar:30} {bytes}/{total_bytes}");
@@ -166,8 +166,8 @@ fn download(
     for SetAside { node, name, .. } in entries {
         let copy = dir.join(copies.len().to_string());
         let files = client.stream(&format!("/cluster/set-aside/{}/{}", encoded(node), encoded(name)))?;
-        lost_rows::download(files, &copy, |len| copying.inc(len)).map_err(|why| {
-            CliError::Backup(format!("{name} of {node} cannot be copied to {}: {why}", dir.display()))
+        lost_rows::download(files, &copy, |len| copying.inc(len)).map_err(|reason| {
+            CliError::Backup(format!("{name} of {node} cannot be copied to {}: {reason}", dir.display()))
         })?;
         if args.again {
             RestoreMark::remove_all(&copy).map_err(file_error(&copy))?;
@@ -201,7 +201,7 @@ fn compare(
         lost_rows::compare(rows, present, older_rows, dir, |found| {
             differences.add(found).map_err(std::io::Error::other)
         })
-        .map_err(|why| CliError::Backup(format!("{partition} cannot be compared: {why}")))?;
+        .map_err(|err| CliError::Backup(format!("{partition} cannot be compared: {err}")))?;
         comparing.inc(1);
     }
     comparing.finish_and_clear();
@@ -231,9 +231,9 @@ fn write(
         let files = Vec::from_iter(&archive.manifest.files);
         write_files(client, &archive, &files, &Scope::default(), restore, &FileResults::default())
     };
-    writing().map_err(|why| {
+    writing().map_err(|err| {
         CliError::Backup(format!(
-            "{why}; the application may pause. Keep {source}, and repeat the command for the next step"
+            "{err}; the application may pause. Keep {source}, and repeat the command for the next step"
         ))
     })
 }
@@ -247,9 +247,9 @@ fn mark_restored(client: &Client, args: &LostRowsArgs, entries: &[SetAside]) {
             args.older_rows
         );
         // A full disk must not keep the rows away.
-        if let Err(why) = client.order("POST", &path) {
+        if let Err(err) = client.order("POST", &path) {
             print_error(&format!(
-                "{why}; remove {name} of {node} before another run, which could bring back deleted rows"
+                "{err}; remove {name} of {node} before another run, which could bring back deleted rows"
             ));
         }
     }
@@ -266,6 +266,6 @@ fn end_comparison(client: &Client) -> Result<(), CliError> {
     own.map_or(Ok(()), |restore| client.delete(&format!("/restore?restore={}", restore.id)))
 }
 
-fn refused(why: &str, advice: &str) -> CliError {
-    CliError::Backup(format!("{why}. No row was changed. {advice}"))
+fn refused(reason: &str, advice: &str) -> CliError {
+    CliError::Backup(format!("{reason}. No row was changed. {advice}"))
 }

@@ -110,7 +110,7 @@ impl<'a> Replacement<'a> {
     fn delete_later_records(&self, file: &FileInfo, scope: &Scope, id: u64) -> Result<(), CliError> {
         let key_of = |line: &[u8]| match serde_json::from_slice(line) {
             Ok(Keyed { key }) => Ok(key),
-            Err(why) => Err(CliError::Backup(format!("a record of {} cannot be read: {why}", file.about()))),
+            Err(err) => Err(CliError::Backup(format!("a record of {} cannot be read: {err}", file.about()))),
         };
         let mut saved = BTreeSet::new();
         let mut records = self.archive.records(file, 1)?;

@@ -56,13 +56,13 @@ pub(super) fn missing_rights(client: &Client) -> Result<Option<Finding>, CliErro
         Ok(response) => response.value.parts_refused,
         // Earlier versions don't have the route.
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => None,
-        Err(why) => return Err(why),
+        Err(reason) => return Err(reason),
     };
-    let Some(why) = rejection else { return Ok(None) };
+    let Some(reason) = rejection else { return Ok(None) };
 
     let what = format!(
         "Each change rewrites the whole copy of the children, because the arbiter denies access to the records \
-         for its parts: {why}."
+         for its parts: {reason}."
     );
     let advice = "Grant these rights. The nodes use them without a restart.";
     Ok(Some(Finding::new("arbiter_copy_whole", what, advice)))

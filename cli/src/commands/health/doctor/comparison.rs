@@ -34,9 +34,9 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
             );
         } else if is_cut(name) || !is_up(name) {
             // The broken link or the node's state explains all other differences.
-        } else if let Some(why) = &view.not_ready {
+        } else if let Some(reason) = &view.not_ready {
             let advice = "Retry in a moment. If the node does not become ready, read its log.";
-            add("node_not_ready", format!("{name} is not ready: {why}."), advice);
+            add("node_not_ready", format!("{name} is not ready: {reason}."), advice);
         } else if view.version < version {
             let what = format!(
                 "{name} is behind: it has version {} of the partition assignment, while other \

@@ -53,9 +53,9 @@ pub(super) fn add_remaining(found: &mut Vec<Finding>, survey: &Survey, own_reaso
     // A node that was not asked may have a reason.
     if found.is_empty() {
         let advice = "Run `tumen doctor` again, or `tumen health` with the address of that node.";
-        for (name, why) in &survey.not_asked {
+        for (name, cause) in &survey.not_asked {
             found.push(
-                Finding::new("not_asked", format!("The health of {name} is unknown: {why}."), advice)
+                Finding::new("not_asked", format!("The health of {name} is unknown: {cause}."), advice)
                     .about(name),
             );
         }

@@ -68,12 +68,12 @@ impl Survey {
         for (name, answer) in answers {
             match answer {
                 Answer::Views(views) => survey.add(cluster, views),
-                Answer::Runs(why) => {
+                Answer::Runs(reason) => {
                     survey.running.insert(name.clone());
-                    survey.not_asked.insert(name, why);
+                    survey.not_asked.insert(name, reason);
                 }
                 Answer::Restarted => drop(survey.restarted.insert(name)),
-                Answer::Nothing(why) => drop(survey.not_asked.insert(name, why)),
+                Answer::Nothing(reason) => drop(survey.not_asked.insert(name, reason)),
             }
         }
 
@@ -102,7 +102,7 @@ fn ask(client: &Client, node: &Node) -> Answer {
     let Some(address) = &node.http else { return Answer::Nothing("it has no HTTP port".into()) };
     let member = match client.for_member(address, MEMBER_WITHIN) {
         Ok(member) => member,
-        Err(why) => return Answer::Nothing(why.to_string()),
+        Err(reason) => return Answer::Nothing(reason.to_string()),
     };
     match member.get::<Health>("/health").map(|health| health.value) {
         Ok(health) if health.name != node.name => {
@@ -110,18 +110,18 @@ fn ask(client: &Client, node: &Node) -> Answer {
         }
         Ok(health) if health.boot != node.boot => Answer::Restarted,
         Ok(_) => match client.share_token(member) {
-            Some(member) => views_at(&member).map_or_else(|why| Answer::Runs(cause(&why)), Answer::Views),
+            Some(member) => views_at(&member).map_or_else(|reason| Answer::Runs(cause(&reason)), Answer::Views),
             None => Answer::Runs(format!(
                 "the token is sent to other hosts only over HTTPS; run `tumen doctor --http {address}`"
             )),
         },
-        Err(why) => Answer::Nothing(cause(&why)),
+        Err(reason) => Answer::Nothing(cause(&reason)),
     }
 }
 
 fn cause(error: &CliError) -> String {
     match error {
-        CliError::Unreachable { url, why } => format!("{url}: {why}"),
+        CliError::Unreachable { url, reason } => format!("{url}: {reason}"),
         other => other.to_string(),
     }
 }
@@ -130,8 +130,8 @@ fn cause(error: &CliError) -> String {
 fn views_at(client: &Client) -> Result<Vec<NodeView>, CliError> {
     match client.get::<NodeViews>("/cluster/views") {
         Ok(response) => Ok(response.value.views),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(vec![view_of_older(client)?]),
+        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(vec![view_of_older(client)?]),
         Err(CliError::Unexpected { .. }) => Ok(vec![view_of_older(client)?]),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }

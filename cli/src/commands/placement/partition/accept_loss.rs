@@ -74,7 +74,7 @@ fn run_for_all(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<(),
             Ok(response) => done.push(response.value),
             Err(error) => {
                 // Without a leader or an answer, each further partition would wait as long.
-                let continues = matches!(&error, CliError::Rejected(why) if why.code == "not_lost");
+                let continues = matches!(&error, CliError::Rejected(reason) if reason.code == "not_lost");
                 failure.replace(error).iter().for_each(print_error);
                 if !continues {
                     break;

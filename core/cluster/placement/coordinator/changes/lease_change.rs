@@ -103,10 +103,10 @@ impl LeaseChange {
     ) -> Result<(), AskError> {
         let shortest = self.config.election_timeout_max * 2;
         if let Some(length) = length.filter(|length| !(shortest..=REQUESTED_MAX).contains(length)) {
-            let why =
+            let reason =
                 format!("expected {shortest:?} (twice election_timeout_max) to {REQUESTED_MAX:?}, or `auto`");
             return Err(
-                InvalidSetting::Value { setting: "lease".into(), value: format!("{length:?}"), why }.into()
+                InvalidSetting::Value { setting: "lease".into(), value: format!("{length:?}"), why: reason }.into()
             );
         }
         check_versions(snapshot, nodes)?;

@@ -94,8 +94,8 @@ impl PendingLosses {
         self.finished.push((partition, outcome));
     }
 
-    fn refuse(&mut self, partition: PartitionId, why: AskError) {
-        self.finish(partition, LossOutcome::Refused(why));
+    fn refuse(&mut self, partition: PartitionId, err: AskError) {
+        self.finish(partition, LossOutcome::Refused(err));
     }
 
     pub(crate) fn begin(
@@ -107,8 +107,8 @@ impl PendingLosses {
         let group = snapshot.group(partition.group).ok_or(AskError::NoSuchPartition(partition))?;
         let assignment = snapshot.assignment(partition).ok_or(AskError::NoSuchPartition(partition))?;
         if !group.spec.replicated {
-            let why = "its workers have no replicated state".to_owned();
-            return Err(AskError::NotLost { partition, why });
+            let reason = "its workers have no replicated state".to_owned();
+            return Err(AskError::NotLost { partition, why: reason });
         }
         let Some(primary) = snapshot.primary(assignment) else { return Err(AskError::Unserved(partition)) };
 
@@ -154,16 +154,16 @@ impl PendingLosses {
         let checked = match answer {
             None => Err(AskError::Unanswered { partition, node }),
             Some(Err(LossNotAccepted::NotSealing)) if changing => Err(AskError::Overtaken(partition)),
-            Some(Err(why)) => Err(AskError::NotLost { partition, why: why.to_string() }),
+            Some(Err(err)) => Err(AskError::NotLost { partition, why: err.to_string() }),
             Some(Ok(standing)) => match standing.check_lost(alive) {
                 Ok(()) => Ok(standing),
-                Err(why) => Err(AskError::NotLost { partition, why: why.to_string() }),
+                Err(err) => Err(AskError::NotLost { partition, why: err.to_string() }),
             },
         };
 
         match checked {
             Ok(standing) => loss.remaining = Some(standing),
-            Err(why) => self.refuse(partition, why),
+            Err(err) => self.refuse(partition, err),
         }
     }
 
@@ -249,17 +249,17 @@ impl PendingLosses {
         let proposed = self.proposed.map(|it| it.partition);
         let old = |(partition, loss): (&PartitionId, &PendingLoss)| {
             let same = snapshot.epoch_of(*partition) == Some(loss.epoch);
-            let why = match (same, now < loss.deadline) {
+            let reason = match (same, now < loss.deadline) {
                 (true, true) => return None,
                 (true, false) => {
                     AskError::Unanswered { partition: *partition, node: loss.primary.node.clone() }
                 }
                 (false, _) => AskError::Overtaken(*partition),
             };
-            (proposed != Some(*partition)).then_some((*partition, why))
+            (proposed != Some(*partition)).then_some((*partition, reason))
         };
         let old: Vec<(PartitionId, AskError)> = self.pending.iter().filter_map(old).collect();
-        old.into_iter().for_each(|(partition, why)| self.refuse(partition, why));
+        old.into_iter().for_each(|(partition, reason)| self.refuse(partition, reason));
     }
 }
 

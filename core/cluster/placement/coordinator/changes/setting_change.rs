@@ -56,11 +56,11 @@ impl SettingChange {
     }
 
     /// Abandons the change, unless it is committed already. Returns whether it was abandoned.
-    pub(crate) fn abandon(&mut self, why: AskError) -> bool {
+    pub(crate) fn abandon(&mut self, err: AskError) -> bool {
         let abandoned = matches!(self.stage, Some(Stage::Commit(_)));
         if abandoned {
             self.stage = None;
-            self.failure = Some(why);
+            self.failure = Some(err);
         }
         abandoned
     }

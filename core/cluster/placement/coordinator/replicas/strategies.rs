@@ -215,7 +215,7 @@ impl Strategies {
         problem.in_sync = in_sync;
         problem.warm_only = in_sync.is_some();
 
-        let failed = |why: String| AskError::Strategy { strategy: spec.strategy.clone(), why };
+        let failed = |err: String| AskError::Strategy { strategy: spec.strategy.clone(), why: err };
         let assigned = match self.custom.iter().find(|strategy| strategy.name() == spec.strategy) {
             Some(custom) => custom.assign(&problem),
             None => assignment::strategies::by_name(&spec.strategy)

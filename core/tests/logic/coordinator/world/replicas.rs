@@ -133,7 +133,7 @@ impl World {
         let answer = match progress.check_lost(alive) {
             Ok(()) if serves => Ok(progress),
             Ok(()) => Err(LossNotAccepted::NotSealing),
-            Err(why) => Err(why),
+            Err(err) => Err(err),
         };
         if answer.is_ok() {
             let actions =
