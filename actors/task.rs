@@ -40,10 +40,10 @@ pub fn set_node(node: Option<Arc<str>>) {
 pub fn for_node<F: Future>(name: Option<Arc<str>>, future: F) -> impl Future<Output = F::Output> {
     let mut future = Box::pin(future);
     poll_fn(move |cx| {
-        let former = node();
+        let previous = node();
         set_node(name.clone());
         let polled = future.as_mut().poll(cx);
-        set_node(former);
+        set_node(previous);
         polled
     })
 }

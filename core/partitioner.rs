@@ -433,13 +433,13 @@ mod tests {
     #[test]
     fn a_key_stays_within_the_overlap_of_its_partition() {
         let range = Partitioner::Range { low: 0, high: 999 };
-        for (former, next) in
+        for (previous, next) in
             [(&Partitioner::Hash, &Partitioner::Hash), (&range, &range), (&Partitioner::Hash, &range)]
         {
             for (before, after) in [(1, 5), (4, 7), (7, 4), (64, 64), (3, 1)] {
                 for key in 0..1000 {
-                    let index = former.partition_of_rank(key, before).unwrap();
-                    let overlap = former.overlap(index, before, next, after);
+                    let index = previous.partition_of_rank(key, before).unwrap();
+                    let overlap = previous.overlap(index, before, next, after);
                     assert!(
                         overlap.contains(&next.partition_of_rank(key, after).unwrap()),
                         "{key}: {overlap:?}"

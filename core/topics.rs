@@ -268,12 +268,12 @@ impl Exchange {
         self.counts.delivered += state.subscribers.len() as u64;
 
         if retain {
-            let former = state
+            let previous = state
                 .own_value
                 .replace(OwnValue { value: Arc::clone(&message), number: state.last_published.number });
-            self.retained.topics += usize::from(former.is_none());
+            self.retained.topics += usize::from(previous.is_none());
             self.retained.bytes += message.body.len();
-            self.retained.bytes -= former.map_or(0, |former| former.value.body.len());
+            self.retained.bytes -= previous.map_or(0, |previous| previous.value.body.len());
         }
         Ok((report, actions))
     }
@@ -312,9 +312,9 @@ impl Exchange {
             return Err(PublishError::TooLong { len: body.len() });
         }
         if retain {
-            let former = self.topics.get(topic).and_then(|state| state.own_value.as_ref());
-            let topics = self.retained.topics + usize::from(former.is_none());
-            let bytes = self.retained.bytes + body.len() - former.map_or(0, |former| former.value.body.len());
+            let previous = self.topics.get(topic).and_then(|state| state.own_value.as_ref());
+            let topics = self.retained.topics + usize::from(previous.is_none());
+            let bytes = self.retained.bytes + body.len() - previous.map_or(0, |previous| previous.value.body.len());
             let topics_max = self.config.retained_topics_max;
             let bytes_max = self.config.retained_bytes_max;
             if topics > topics_max || bytes > bytes_max {
@@ -328,9 +328,9 @@ impl Exchange {
     /// message.
     pub fn handle_release(&mut self, topic: &Topic) -> Vec<Action> {
         let Some(state) = self.topics.get_mut(topic) else { return Vec::new() };
-        let Some(OwnValue { value: former, .. }) = state.own_value.take() else { return Vec::new() };
+        let Some(OwnValue { value: previous, .. }) = state.own_value.take() else { return Vec::new() };
         self.retained.topics -= 1;
-        self.retained.bytes -= former.body.len();
+        self.retained.bytes -= previous.body.len();
         let nodes: Vec<NodeName> = state.remote_subscribers.keys().cloned().collect();
         self.schedule_topic(topic, &nodes)
     }

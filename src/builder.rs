@@ -414,7 +414,7 @@ impl<C> Builder<C> {
     #[doc(alias("semaphore", "bulkhead"))]
     pub fn limit(mut self, name: impl Into<String>, limit: Limit) -> Self {
         let name = name.into();
-        self.application.limits.retain(|(former, _)| *former != name);
+        self.application.limits.retain(|(previous, _)| *previous != name);
         self.application.limits.push((name, limit));
         self
     }

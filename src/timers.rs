@@ -206,8 +206,8 @@ impl Timers {
     }
 
     /// Continues the timers of a previous object. The current ones stay if they have other names.
-    pub(crate) fn resume(&mut self, former: Arc<dyn EntityTimers>) {
-        let present = std::mem::replace(self, Self::from_shared(Some(former)));
+    pub(crate) fn resume(&mut self, previous: Arc<dyn EntityTimers>) {
+        let present = std::mem::replace(self, Self::from_shared(Some(previous)));
         for timer in present.all() {
             if self.position(&timer.name).is_none() && self.all().len() < TIMERS_MAX {
                 self.insert(timer.clone());

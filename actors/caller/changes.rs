@@ -54,7 +54,7 @@ pub(crate) struct HandlerChanges {
 /// When dropped, moves the tally from the thread-local back to the handler, even after a panic.
 pub(super) struct Entered<'a> {
     changes: &'a mut HandlerChanges,
-    former: Option<Tally>,
+    previous: Option<Tally>,
 }
 
 /// Returns what the running handler may have done. `None`: no handler runs.
@@ -187,7 +187,7 @@ impl HandlerChanges {
         if self.failed_call.is_some() {
             FAILED_CALL.set(self.failed_call.take());
         }
-        Entered { former: TALLY.replace(Some(self.tally)), changes: self }
+        Entered { previous: TALLY.replace(Some(self.tally)), changes: self }
     }
 
     #[inline]
@@ -199,7 +199,7 @@ impl HandlerChanges {
 impl Drop for Entered<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.changes.tally = TALLY.replace(self.former).unwrap_or_default();
+        self.changes.tally = TALLY.replace(self.previous).unwrap_or_default();
         self.changes.failed_call = FAILED_CALL.take();
     }
 }

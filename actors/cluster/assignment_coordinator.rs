@@ -841,7 +841,7 @@ impl Actor for AssignmentCoordinator {
             }
             AssignmentCoordinatorMsg::LeftCluster { create_with_one_node, stage } => {
                 *coordinator = (self.coordinator_factory)();
-                coordinator.set_former_stage(stage);
+                coordinator.set_previous_stage(stage);
                 if create_with_one_node {
                     coordinator.create_with_one_node();
                 }
@@ -913,13 +913,13 @@ fn log_proposal(command: &Command, before: Option<&Snapshot>) {
 
 /// Members whose boot or status changes, each with the new status.
 fn changed_members(outline: &ProposedSnapshot, before: Option<&Snapshot>) -> Vec<String> {
-    let former = before.map_or(&[][..], |before| &before.members);
+    let previous = before.map_or(&[][..], |before| &before.members);
     let members = outline.members();
     let differs =
-        |member: &&Member| !former.iter().any(|was| was.id() == member.id() && was.status == member.status);
+        |member: &&Member| !previous.iter().any(|was| was.id() == member.id() && was.status == member.status);
     let is_removed = |was: &&Member| !members.iter().any(|member| member.name() == was.name());
     let changed = members.iter().filter(differs).map(|member| format!("{} {:?}", member.id(), member.status));
-    changed.chain(former.iter().filter(is_removed).map(|was| format!("{} removed", was.id()))).collect()
+    changed.chain(previous.iter().filter(is_removed).map(|was| format!("{} removed", was.id()))).collect()
 }
 
 /// Logs the outcome of a proposed snapshot.

@@ -225,8 +225,8 @@ impl LeaseKeeper {
         }
 
         let at = self.lease.with(|holder| holder.wake_at());
-        if let Some(former) = state.timer.take() {
-            former.abort();
+        if let Some(previous) = state.timer.take() {
+            previous.abort();
         }
 
         // At least 1 ms, so that messages in the mailbox are handled between two timers.

@@ -299,9 +299,9 @@ impl Actor for Membership {
     ) -> Result<MembershipState, ActorProcessingErr> {
         let info = self.members.info.as_ref().clone();
         let seed = stable_hash(info.name().as_str().as_bytes()) ^ info.boot().0;
-        let former = self.members.view();
+        let previous = self.members.view();
         let (logic, actions) =
-            MembershipLogic::new(self.config.clone(), info, Some(&former), seed, self.clock.now())?;
+            MembershipLogic::new(self.config.clone(), info, Some(&previous), seed, self.clock.now())?;
 
         let queued_packets = Arc::default();
         let mut state = MembershipState {
@@ -498,8 +498,8 @@ impl Membership {
         let connected: BTreeSet<_> = peers.iter().map(|peer| peer.info.address.as_str()).collect();
         let addresses = state.findings.addresses(&self.members.seeds(), &self.members.info.address);
         let dialled = Dialled { addresses: addresses.clone(), findings: state.findings.clone() };
-        let former = std::mem::replace(&mut *self.members.lock_dialled(), dialled).addresses;
-        former.difference(&addresses).for_each(|address| self.transport.remove_seed(address));
+        let previous = std::mem::replace(&mut *self.members.lock_dialled(), dialled).addresses;
+        previous.difference(&addresses).for_each(|address| self.transport.remove_seed(address));
         // An address that is already being dialled keeps its backoff.
         addresses
             .iter()

@@ -78,11 +78,11 @@ impl AttemptsFile {
     /// Drops the findings that the next run doesn't need.
     pub(crate) fn retain(&self, is_needed: impl FnMut(&Finding) -> bool) {
         let mut kept = self.kept.lock();
-        let former_len = kept.len();
+        let previous_len = kept.len();
         kept.retain(is_needed);
-        if kept.len() < former_len {
+        if kept.len() < previous_len {
             self.write_findings(&kept);
-            (kept.len()..former_len).for_each(|slot| self.clear(slot));
+            (kept.len()..previous_len).for_each(|slot| self.clear(slot));
         }
     }
 

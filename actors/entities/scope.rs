@@ -44,7 +44,7 @@ pub struct EntityScope {
     pub is_deleted: bool,
     /// The timers of the previous object, which a rollback has dropped. After `on_activate`, they replace the timers
     /// with the same names.
-    pub former_timers: Option<Arc<dyn EntityTimers>>,
+    pub previous_timers: Option<Arc<dyn EntityTimers>>,
     /// True once the application's handler has received the present message.
     pub has_handler_begun: bool,
     /// True if the application's handler has rejected the current message, so that a retry would be useless.
@@ -69,7 +69,7 @@ impl EntityScope {
             log: Arc::clone(&self.log),
             table: self.table.clone(),
             reminders: self.reminders.clone(),
-            former_timers: None,
+            previous_timers: None,
             outgoing: self.outgoing.empty_copy(),
             stop_signal: self.stop_signal.clone(),
             tasks_signal: self.tasks_signal.clone(),

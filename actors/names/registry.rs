@@ -203,10 +203,10 @@ impl Registry {
         let mut claimed = self.shared.directories.send(&request, deadline).await;
         // A supervisor may register a restarted actor before the directory has learnt that the previous instance has
         // exited.
-        if let Err(NameFailure::Refused(Refused::AlreadyRegistered { holder: Some(former), .. })) = &claimed
-            && let Some(reason) = self.wait_if_ending(former, deadline).await
+        if let Err(NameFailure::Refused(Refused::AlreadyRegistered { holder: Some(previous), .. })) = &claimed
+            && let Some(reason) = self.wait_if_ending(previous, deadline).await
         {
-            drop(self.send_release(name, former.actor, reason, deadline - Instant::now()).await);
+            drop(self.send_release(name, previous.actor, reason, deadline - Instant::now()).await);
             claimed = self.shared.directories.send(&request, deadline).await;
         }
 

@@ -61,12 +61,12 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let network = connect(&mut settings, &common, info, store, stored_cluster).await?;
 
     let members_store = members_store(&settings);
-    let former = members_store.as_ref().map(MembersStore::read).unwrap_or_default();
-    let founder = wiring::founder(&settings, was_interrupted, &former);
+    let previous = members_store.as_ref().map(MembersStore::read).unwrap_or_default();
+    let founder = wiring::founder(&settings, was_interrupted, &previous);
     let admission = wiring::admission(&settings, &network, founder, members_store);
 
     let parts = wiring::node_parts(&settings, &common, network, replicas, admission, arbitration);
-    launch::launch(&parts, settings, common.kinds, former).await?;
+    launch::launch(&parts, settings, common.kinds, previous).await?;
     Ok(parts)
 }
 

@@ -462,10 +462,10 @@ impl Runtime {
     /// Replaces the seeds, which are addresses of cluster ports. The discovery of seeds continues, and known nodes stay
     /// known.
     pub fn set_seeds(&self, seeds: Vec<String>) {
-        let former = self.parts.members.seeds();
-        let refusing = if former.discover.is_some() { Vec::new() } else { seeds.clone() };
+        let previous = self.parts.members.seeds();
+        let refusing = if previous.discover.is_some() { Vec::new() } else { seeds.clone() };
         self.parts.admission.reset_rejections(refusing);
-        self.parts.members.set_seeds(Seeds { fixed: seeds, ..former });
+        self.parts.members.set_seeds(Seeds { fixed: seeds, ..previous });
     }
 
     /// Treats a node as gone: closes its session and removes it from this node's view. After [`NODE_DOWN_FOR`], or

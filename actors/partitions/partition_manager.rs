@@ -507,11 +507,11 @@ impl PartitionManager {
         snapshot: &Snapshot,
     ) {
         let held_kinds = self.replication.replicas().held_kinds(snapshot);
-        let former = std::mem::replace(&mut state.held_kinds, held_kinds);
-        let have_changed = former != state.held_kinds;
+        let previous = std::mem::replace(&mut state.held_kinds, held_kinds);
+        let have_changed = previous != state.held_kinds;
         if snapshot.names(&self.me) {
             for (kind, reason) in
-                state.held_kinds.iter().filter(|(kind, cause)| former.get(*kind) != Some(*cause))
+                state.held_kinds.iter().filter(|(kind, cause)| previous.get(*kind) != Some(*cause))
             {
                 tracing::info!(%kind, reason, "kind does not run yet, its messages are rejected");
             }
@@ -573,11 +573,11 @@ impl PartitionManager {
 
     fn publish_progress(&self, state: &PartitionManagerState) {
         self.progress.send_if_modified(|progress| {
-            let former = (progress.version, progress.wanted, progress.running);
+            let previous = (progress.version, progress.wanted, progress.running);
             progress.version = state.reconciler.version();
             progress.wanted = state.reconciler.serving_len();
             progress.running = state.complete;
-            former != (progress.version, progress.wanted, progress.running)
+            previous != (progress.version, progress.wanted, progress.running)
         });
     }
 }

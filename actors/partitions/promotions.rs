@@ -57,16 +57,16 @@ impl Promotions {
                 continue;
             }
 
-            let former =
+            let old =
                 before.zip(previous).and_then(|(before, previous)| before.primary(previous)).map(Member::id);
-            let reason = match former {
+            let reason = match old {
                 // This node has just joined, or the partition had no primary.
                 None => "no former primary is known",
-                Some(former) => reason_for_promotion(former, after),
+                Some(old) => reason_for_promotion(old, after),
             };
-            let former = former.map(tracing::field::display);
+            let old = old.map(tracing::field::display);
             tracing::debug!(
-                %partition, %epoch, version = %after.version, former, reason,
+                %partition, %epoch, version = %after.version, former = old, reason,
                 "replica promoted to primary"
             );
         }
@@ -84,10 +84,10 @@ impl Promotions {
 }
 
 /// Returns why a partition has a new primary, based on the state of the previous primary.
-fn reason_for_promotion(former: &NodeBoot, after: &Snapshot) -> &'static str {
-    match after.member(former.node.as_str()) {
+fn reason_for_promotion(previous: &NodeBoot, after: &Snapshot) -> &'static str {
+    match after.member(previous.node.as_str()) {
         None => "the former primary left",
-        Some(member) if member.id() != former => "the former primary restarted",
+        Some(member) if member.id() != previous => "the former primary restarted",
         Some(member) => match member.status {
             Status::Up if after.is_silent(member) => "the former primary is silent",
             Status::Up => "rebalance",

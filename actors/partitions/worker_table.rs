@@ -585,9 +585,9 @@ impl WorkerTable {
     pub(super) fn open(&self, slot: Arc<WorkerSlot>) {
         self.serving_log.log_serving(slot.fence);
         self.invariant_monitor.record_local_serving(slot.fence);
-        if let Some(former) = self.slots.insert(slot.fence.partition, slot) {
-            former.close();
-            self.serving_log.log_stopped(former.fence);
+        if let Some(previous) = self.slots.insert(slot.fence.partition, slot) {
+            previous.close();
+            self.serving_log.log_stopped(previous.fence);
         }
     }
 

@@ -661,13 +661,13 @@ impl LocalReplica {
         let is_primary = inner.role.is_open();
         let is_in_sync = is_primary || inner.standing.in_sync_store_id() == Some(replica_log.id().life);
         let id = replica_log.id().clone();
-        let former = replica_log.former_store_ids().to_vec();
+        let previous = replica_log.former_store_ids().to_vec();
         let last = replica_log.last();
 
         HeldReplica {
             partition: self.partition,
             replica: id,
-            former_store_ids: former,
+            former_store_ids: previous,
             last,
             is_in_sync,
             was_primary: is_primary,

@@ -132,9 +132,9 @@ fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> Placement {
     let wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect();
     let lost = snapshot.members.iter().filter(|member| snapshot.has_failed(member));
     let lost = lost.map(|member| member.name().clone());
-    let former_members = assignment.members.iter().map(|replica| replica.node.clone());
-    let former_members = former_members.filter(|node| snapshot.member(node.as_str()).is_none());
-    let gone = lost.chain(former_members).chain(exited_too_early(snapshot, assignment));
+    let previous_members = assignment.members.iter().map(|replica| replica.node.clone());
+    let previous_members = previous_members.filter(|node| snapshot.member(node.as_str()).is_none());
+    let gone = lost.chain(previous_members).chain(exited_too_early(snapshot, assignment));
     Placement { wanted, gone: gone.collect() }
 }
 

@@ -104,8 +104,8 @@ impl Ledger {
         }
 
         let all = &mut record.failures;
-        if let Some(former) = all.get_mut(&trouble) {
-            former.streak.handle_failure(now);
+        if let Some(previous) = all.get_mut(&trouble) {
+            previous.streak.handle_failure(now);
         }
         let failures = all.entry(trouble).or_insert_with(first);
         failures.last_name.clone_from(&actor.name);

@@ -179,7 +179,7 @@ impl SupervisedInstance {
     pub fn kill_at(&self, at: Instant) {
         self.request_stop();
         let mut waiting = self.instance().waiting.lock();
-        waiting.kill_at = Some(waiting.kill_at.map_or(at, |former| former.min(at)));
+        waiting.kill_at = Some(waiting.kill_at.map_or(at, |previous| previous.min(at)));
         waiting.wake();
     }
 

@@ -64,10 +64,10 @@ impl Watchdog {
     }
 
     fn follow_polls(&mut self, busy: &[Arc<Instance>]) {
-        let former = std::mem::take(&mut self.polls);
+        let previous = std::mem::take(&mut self.polls);
         for instance in busy {
             let Some(number) = instance.polls.present() else { continue };
-            let same = former.iter().find(|it| Arc::ptr_eq(&it.instance, instance) && it.number == number);
+            let same = previous.iter().find(|it| Arc::ptr_eq(&it.instance, instance) && it.number == number);
             let age = same.map_or(Duration::ZERO, |it| it.age + Self::CHECK_EVERY);
             self.polls.push(SeenPoll { instance: Arc::clone(instance), number, age });
         }
@@ -102,12 +102,12 @@ impl Watchdog {
 
 fn log_changes(before: &TroubleReport, after: &TroubleReport) {
     for kind in &after.kinds {
-        let former = before.kinds.iter().find(|it| it.has_subject_of(kind));
+        let previous = before.kinds.iter().find(|it| it.has_subject_of(kind));
         // Don't log these two problems again, because the actors that they list keep changing.
-        if former.is_some() && matches!(kind.trouble, Trouble::KeepsFailing | Trouble::Overloaded) {
+        if previous.is_some() && matches!(kind.trouble, Trouble::KeepsFailing | Trouble::Overloaded) {
             continue;
         }
-        let is_new = |case: &&Case| former.is_none_or(|it| it.cases().all(|it| it.actor != case.actor));
+        let is_new = |case: &&Case| previous.is_none_or(|it| it.cases().all(|it| it.actor != case.actor));
         kind.cases().filter(is_new).take(LINES_MAX).for_each(|case| log_case(kind, case));
     }
     for ended in before.kinds.iter().filter(|kind| !after.kinds.iter().any(|it| it.has_subject_of(kind))) {

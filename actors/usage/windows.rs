@@ -27,7 +27,7 @@ pub enum View {
 #[derive(Default)]
 pub(super) struct Windows {
     present: Option<Window>,
-    former: Option<Window>,
+    previous: Option<Window>,
 }
 
 struct Window {
@@ -59,17 +59,17 @@ impl Windows {
             self.present.get_or_insert_with(|| Window::new(now - (now - sample.begun_at).min(WINDOW / 2)));
         present.add(view, subject, tally, sample, now);
 
-        if let Some(former) = &mut self.former
+        if let Some(previous) = &mut self.previous
             && sample.begun_at < present.begun_at
         {
-            former.add(view, subject, Tally::default(), sample, present.begun_at);
+            previous.add(view, subject, Tally::default(), sample, present.begun_at);
         }
     }
 
     pub(super) fn read(&mut self, view: View, now: Instant) -> Recent {
         self.advance(now);
         let mut recent = Recent { table: Table::default(), span: WINDOW };
-        for window in self.present.iter().chain(&self.former) {
+        for window in self.present.iter().chain(&self.previous) {
             recent.table.merge(&window.tables[view as usize]);
             recent.span = (now - window.begun_at).max(SPAN_MIN);
         }
@@ -78,7 +78,7 @@ impl Windows {
 
     /// Returns the number of rows that match, in the window that has more of them.
     pub(super) fn count(&self, view: View, matches: &dyn Fn(&UsageRow<Tally>) -> bool) -> usize {
-        let windows = self.present.iter().chain(&self.former);
+        let windows = self.present.iter().chain(&self.previous);
         windows.map(|window| window.tables[view as usize].count(matches)).max().unwrap_or(0)
     }
 
@@ -86,10 +86,10 @@ impl Windows {
     pub(super) fn advance(&mut self, now: Instant) {
         while let Some(ended) = self.present.take_if(|it| now >= it.begun_at + WINDOW) {
             if ended.tables.iter().all(|table| table.len() == 0) {
-                self.former = None;
+                self.previous = None;
             } else {
                 self.present = Some(Window::new(ended.begun_at + WINDOW));
-                self.former = Some(ended);
+                self.previous = Some(ended);
             }
         }
     }

@@ -98,7 +98,7 @@ fn primaries(
 ) -> Certificate {
     let mut certificate = Certificate::default();
     let mut had_primary = 0;
-    let mut former_counts = vec![0; node_table.names.len()];
+    let mut previous_counts = vec![0; node_table.names.len()];
     for partition in 0..problem.partitions {
         let before = problem.previous.and_then(|previous| previous.primary(partition));
         let (Some(before), Some(after)) = (before, layout.primary(partition)) else { continue };
@@ -106,7 +106,7 @@ fn primaries(
         certificate.primary_changes += u64::from(before != after);
         certificate.cold_primaries += u64::from(!holds(problem.previous, partition, after));
         if let Some(node) = node_table.names.get(before) {
-            former_counts[*node] += 1;
+            previous_counts[*node] += 1;
         }
     }
 
@@ -115,7 +115,7 @@ fn primaries(
         .collect();
     let shares = Shares::of_pool(&node_table.weights, &caps, u64::from(problem.partitions));
     certificate.primary_bound =
-        (shares.min_moves(&former_counts) + had_primary).saturating_sub(u64::from(problem.partitions));
+        (shares.min_moves(&previous_counts) + had_primary).saturating_sub(u64::from(problem.partitions));
 
     let mut primary_counts = vec![0; node_table.names.len()];
     for name in (0..problem.partitions).filter_map(|partition| layout.primary(partition)) {

@@ -325,10 +325,10 @@ impl Configuration {
 
     fn has_room_for(&self, write: &Write) -> bool {
         let Some(value) = &write.value else { return true };
-        let former = self.entries.get(&write.key);
+        let previous = self.entries.get(&write.key);
         let added = cost(&write.key, value);
-        let freed = former.map_or(0, |former| cost(&write.key, &former.value));
-        let keys = self.entries.len() + usize::from(former.is_none());
+        let freed = previous.map_or(0, |previous| cost(&write.key, &previous.value));
+        let keys = self.entries.len() + usize::from(previous.is_none());
         keys <= KEYS_MAX && self.size.saturating_sub(freed) + added <= SIZE_MAX
     }
 
@@ -341,7 +341,7 @@ impl Configuration {
         }
 
         self.version = change.version;
-        let former = match &change.value {
+        let previous = match &change.value {
             Some(value) => {
                 self.size += cost(&change.key, value);
                 let entry = ConfigurationEntry { version: change.version, value: value.clone() };
@@ -349,7 +349,7 @@ impl Configuration {
             }
             None => self.entries.remove(&change.key),
         };
-        let freed = former.map_or(0, |former| cost(&change.key, &former.value));
+        let freed = previous.map_or(0, |previous| cost(&change.key, &previous.value));
         self.size = self.size.saturating_sub(freed);
         if self.write_ids.len() >= WRITE_IDS_MAX {
             self.write_ids.pop_front();

@@ -77,7 +77,7 @@ impl FormatSwitch {
     }
 
     /// Sets the initial stage of a new side of a split cluster, if this node bootstraps that side.
-    pub(crate) const fn set_former_stage(&mut self, stage: SwitchStage) {
+    pub(crate) const fn set_previous_stage(&mut self, stage: SwitchStage) {
         self.former = stage;
     }
 

@@ -143,8 +143,8 @@ impl<T> MessageQueue<T> {
     /// A message arrives while `instance` has the name. `None` means that the message has to wait, see
     /// [`Self::enqueue`].
     pub fn try_send(&mut self, instance: FencingToken) -> Option<SendPermit> {
-        let former_in_flight = instance != self.instance && self.in_flight > 0;
-        if self.has_task || self.is_closed || former_in_flight || instance < self.instance {
+        let previous_in_flight = instance != self.instance && self.in_flight > 0;
+        if self.has_task || self.is_closed || previous_in_flight || instance < self.instance {
             return None;
         }
         self.last_number += 1;

@@ -370,9 +370,9 @@ impl InvariantChecker {
     fn check_version(&mut self, node: &NodeName, snapshot: &Snapshot) {
         let order = (snapshot.generation, snapshot.version, snapshot.steps);
         let applied = self.applied.entry(node.clone()).or_default();
-        let former = std::mem::replace(&mut applied.snapshot, order);
-        let violation = if order < former {
-            Some(format!("{node} applied {} after {}", describe(order), describe(former)))
+        let previous = std::mem::replace(&mut applied.snapshot, order);
+        let violation = if order < previous {
+            Some(format!("{node} applied {} after {}", describe(order), describe(previous)))
         } else {
             self.find_conflicting_hash(node, snapshot)
         };
@@ -395,9 +395,9 @@ impl InvariantChecker {
         for (partition, assignment) in snapshot.partitions() {
             let epoch = assignment.epoch;
             let revision = assignment.revision;
-            let former = applied.epochs.insert(partition, (epoch, revision)).unwrap_or_default();
-            violations.push(((epoch, revision) < former).then(|| {
-                let (old_epoch, old_revision) = former;
+            let previous = applied.epochs.insert(partition, (epoch, revision)).unwrap_or_default();
+            violations.push(((epoch, revision) < previous).then(|| {
+                let (old_epoch, old_revision) = previous;
                 format!(
                     "{partition} has epoch {epoch}.{revision} after {old_epoch}.{old_revision} for {node}"
                 )

@@ -70,9 +70,9 @@ pub fn enclosing_names(name: &str) -> impl Iterator<Item = String> {
         // All types below the module, those in the type's own module, or the type alone.
         let all = replace_modules(name, |module| module.starts_with(outer).then_some(outer));
         let neighbours = replace_modules(name, |module| (module == own).then_some(outer));
-        for former in [all, neighbours, name.replacen(own, outer, 1)] {
-            if former != name && !names.contains(&former) {
-                names.push(former);
+        for previous in [all, neighbours, name.replacen(own, outer, 1)] {
+            if previous != name && !names.contains(&previous) {
+                names.push(previous);
             }
         }
     }
@@ -133,14 +133,14 @@ mod tests {
             "shop::a::Get",
             "shop::b::Get",
         ];
-        for (former, found) in [
+        for (previous, found) in [
             ("shop::Add", Some(names[0])),
             ("shop::a::Add", Some(names[0])),
             ("shop::Put<alloc::vec::Vec<shop::Item>>", Some(names[1])),
             ("shop::Put<alloc::vec::Vec<shop::a::Item>>", Some(names[1])),
             ("shop::Get", None),
         ] {
-            assert_eq!(receive(MessageId::of(former), &names), found, "{former}");
+            assert_eq!(receive(MessageId::of(previous), &names), found, "{previous}");
         }
         assert_eq!(enclosing_names("shop::Add").chain(enclosing_names("kv.put")).count(), 0);
     }

@@ -36,31 +36,31 @@ impl<'a> Transaction<'a> {
     #[inline]
     pub fn replace_entity(
         &mut self,
-        former: Option<&EntityRecord>,
+        previous: Option<&EntityRecord>,
         record: &EntityRecord,
     ) -> Result<(), CallError> {
-        if former.is_some_and(|former| former.as_bytes() == record.as_bytes()) {
+        if previous.is_some_and(|previous| previous.as_bytes() == record.as_bytes()) {
             return Ok(());
         }
 
-        self.clear(former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)))?;
+        self.clear(previous.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)))?;
 
         let len = if record.is_deletion() { 0 } else { record.as_bytes().len() };
-        let former_len = former.map_or(0, |former| former.as_bytes().len());
-        self.deleted += former_len.saturating_sub(len);
-        if len == 0 && former_len > 0 {
+        let previous_len = previous.map_or(0, |previous| previous.as_bytes().len());
+        self.deleted += previous_len.saturating_sub(len);
+        if len == 0 && previous_len > 0 {
             self.deleted += DELETED_LEN;
         }
 
-        self.add(Part::Entities, Payload::Entity(record.clone()), len.saturating_sub(former_len))
+        self.add(Part::Entities, Payload::Entity(record.clone()), len.saturating_sub(previous_len))
     }
 
     /// Replaces or deletes a key of the key-value store.
     #[inline]
-    pub fn replace_value(&mut self, former: Option<&Row>, row: Row) -> Result<(), CallError> {
+    pub fn replace_value(&mut self, previous: Option<&Row>, row: Row) -> Result<(), CallError> {
         let len = if row.is_deletion() { 0 } else { row.as_bytes().len() };
-        let former_len = former.map_or(0, |former| former.as_bytes().len());
-        self.add(Part::Values, Payload::Value(row), len.saturating_sub(former_len))
+        let previous_len = previous.map_or(0, |previous| previous.as_bytes().len());
+        self.add(Part::Values, Payload::Value(row), len.saturating_sub(previous_len))
     }
 
     /// Writes items, by which the partition grows by at most `growth` bytes. Without growth they are only deleted.

@@ -85,7 +85,7 @@ impl Exchange {
     ) -> Option<ChangeKind> {
         let kind = match self.groups.entry(group.clone()).or_default().insert(member.clone(), value.clone()) {
             None => ChangeKind::Joined,
-            Some(former) if former == value => return None,
+            Some(previous) if previous == value => return None,
             Some(_) => ChangeKind::Updated,
         };
         self.member_changes.push(MemberChange { group, member, value, kind });

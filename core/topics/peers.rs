@@ -259,8 +259,8 @@ impl Exchange {
         peer.topics.insert(topic.clone());
         self.make_room_for(&topic);
         let remote_subscribers = &mut self.topics.entry(topic.clone()).or_default().remote_subscribers;
-        let former = remote_subscribers.insert(node.clone(), RemoteSubscribers { subscription, count });
-        if former.is_none_or(|former| former.subscription != subscription) {
+        let previous = remote_subscribers.insert(node.clone(), RemoteSubscribers { subscription, count });
+        if previous.is_none_or(|previous| previous.subscription != subscription) {
             actions.extend(self.schedule_topic(&topic, std::slice::from_ref(node)));
         }
     }

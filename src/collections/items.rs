@@ -120,22 +120,22 @@ impl Items {
         Ok(item)
     }
 
-    /// Puts an item in the place of `former`, whose unknown data it keeps.
+    /// Puts an item in the place of `previous`, whose unknown data it keeps.
     pub(super) fn replace<T: Serialize + DeserializeOwned>(
         &mut self,
         shape: Shape,
-        former: Row,
+        previous: Row,
         row: Row,
     ) -> Result<()> {
-        let is_stored = !self.inner.get_mut().changes.contains(&former);
+        let is_stored = !self.inner.get_mut().changes.contains(&previous);
         self.write(row)?;
         let inner = self.inner.get_mut();
         if is_stored
             && let Some(id) = inner.id
-            && let Ok((_, reading)) = read_item::<T>(&former)
+            && let Ok((_, reading)) = read_item::<T>(&previous)
         {
-            let item = StoredItem::new(shape.container(id), &former, rewrite::<T>, reading);
-            inner.replaced.insert(former, item);
+            let item = StoredItem::new(shape.container(id), &previous, rewrite::<T>, reading);
+            inner.replaced.insert(previous, item);
         }
         Ok(())
     }
@@ -157,13 +157,13 @@ impl Items {
             ascending.take_if(|shortcut| row < shortcut.first);
             descending.take_if(|shortcut| row > shortcut.first);
         }
-        let former = if row.is_deletion() && inner.id.is_none() {
+        let previous = if row.is_deletion() && inner.id.is_none() {
             inner.changes.take(&row)
         } else {
             inner.changes_len += change_len(&row);
             inner.changes.replace(row)
         };
-        inner.changes_len = inner.changes_len.saturating_sub(former.as_ref().map_or(0, change_len));
+        inner.changes_len = inner.changes_len.saturating_sub(previous.as_ref().map_or(0, change_len));
     }
 
     /// Checks that the handler may write this many further bytes.

@@ -76,11 +76,11 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
         K: Borrow<Q>,
     {
         let key = bytes_of(key);
-        let former = self.find(&key).await?;
-        let is_new = former.is_none();
+        let previous = self.find(&key).await?;
+        let is_new = previous.is_none();
         let row = Self::row_for(&key, value)?;
-        match former {
-            Some(former) => self.items.replace::<V>(SHAPE, former, row)?,
+        match previous {
+            Some(previous) => self.items.replace::<V>(SHAPE, previous, row)?,
             None => self.items.write(row)?,
         }
         self.items.len += u64::from(is_new);
@@ -92,8 +92,8 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some(former) = self.find(&bytes_of(key)).await? else { return Ok(false) };
-        self.items.write(Row::deletion(former.key()))?;
+        let Some(previous) = self.find(&bytes_of(key)).await? else { return Ok(false) };
+        self.items.write(Row::deletion(previous.key()))?;
         self.items.len -= 1;
         if self.is_empty() {
             // This gives up the map's id, so an empty map doesn't count towards `COLLECTIONS_MAX`.

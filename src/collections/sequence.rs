@@ -89,12 +89,12 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
     }
 
     pub(super) async fn set(&mut self, index: usize, item: &T) -> Result<()> {
-        let former =
+        let previous =
             self.rows(Bound::Included(index), Bound::Included(index)).await?.pop().ok_or_else(|| {
                 Error::invalid(format!("the list has {} items, and none with the index {index}", self.len()))
             })?;
-        let row = encode_item(former.key(), item)?;
-        self.items.replace::<T>(SHAPE, former, row)
+        let row = encode_item(previous.key(), item)?;
+        self.items.replace::<T>(SHAPE, previous, row)
     }
 
     pub(super) async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {

@@ -126,11 +126,11 @@ impl Seen {
         for collection in &*changed {
             places.extend(collection.puts().map(|row| {
                 let read = read.get(&(collection.container, row.key())).copied();
-                let former = read.or_else(|| collection.replaced.get(row));
+                let previous = read.or_else(|| collection.replaced.get(row));
                 Place {
                     container: collection.container,
                     rewrite: collection.rewrite,
-                    stored: former.map(|former| former.row.value()),
+                    stored: previous.map(|previous| previous.row.value()),
                     was_read: read.is_some(),
                     outcome: PlaceOutcome::Written(row.value()),
                 }

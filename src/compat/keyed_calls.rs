@@ -57,11 +57,11 @@ impl KeyedContent {
     /// Returns whether the request with this fingerprint was this message, with other bytes or in an enclosing module.
     fn had_fingerprint(&self, KeyedMessage { id, body, .. }: &KeyedMessage, stored: Fingerprint) -> bool {
         [self.name.to_owned()].into_iter().chain(enclosing_names(self.name)).any(|path| {
-            let (former_id, mut request, start) = former_request(&path, *id, body, Encoding::Named);
+            let (previous_id, mut request, start) = former_request(&path, *id, body, Encoding::Named);
             self.content.has_form(|form| {
                 request.truncate(start);
                 request.extend_from_slice(form);
-                Fingerprint::of(former_id, &request) == stored
+                Fingerprint::of(previous_id, &request) == stored
             })
         })
     }
@@ -69,9 +69,9 @@ impl KeyedContent {
 
 /// Returns the hash by which those releases recognise a request. Each key is still stored with it.
 pub(crate) fn fingerprint(path: &str, id: MessageId, body: &[u8], encoding: Encoding) -> Fingerprint {
-    let (former_id, mut request, start) = former_request(path, id, body, encoding);
+    let (previous_id, mut request, start) = former_request(path, id, body, encoding);
     request.extend_from_slice(&body[start..]);
-    Fingerprint::of(former_id, &request)
+    Fingerprint::of(previous_id, &request)
 }
 
 /// Returns the type of the request as those releases send it, the bytes before its message, and their length.

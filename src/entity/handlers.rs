@@ -432,8 +432,8 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
             },
             Trigger::Activate => Box::pin(async move {
                 let activated = state.on_activate(cx).await;
-                if let Some(former) = cx.scope.former_timers.take() {
-                    cx.timers.resume(former);
+                if let Some(previous) = cx.scope.previous_timers.take() {
+                    cx.timers.resume(previous);
                 }
                 empty_reply(activated)
             }),

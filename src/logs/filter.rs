@@ -73,16 +73,16 @@ impl Directives {
         let mut sorted: Vec<&Directive> = self.0.iter().collect();
         sorted.shared_sort_by_key(|directive| directive.target.len());
         for Directive { target, text } in sorted {
-            for (former, present) in moved_modules() {
+            for (previous, present) in moved_modules() {
                 let Some(rest) =
-                    target.strip_prefix(former).or_else(|| former.starts_with(target).then_some(""))
+                    target.strip_prefix(previous).or_else(|| previous.starts_with(target).then_some(""))
                 else {
                     continue;
                 };
                 let moved = format!("{present}{rest}");
                 // A directive that names only the present path takes precedence over one that is derived.
                 let is_named =
-                    self.0.iter().any(|it| moved.starts_with(&it.target) && !former.starts_with(&it.target));
+                    self.0.iter().any(|it| moved.starts_with(&it.target) && !previous.starts_with(&it.target));
                 if !is_named && !moved.starts_with(target) {
                     all.put(Directive { text: text.replacen(target, &moved, 1), target: moved });
                 }

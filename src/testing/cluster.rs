@@ -107,7 +107,7 @@ struct State {
     /// The caller node of an exploration. It has no number.
     client: Option<Node>,
     /// Boots that were replaced.
-    former: Vec<Node>,
+    previous: Vec<Node>,
     /// What the test did, with the time.
     faults: Vec<String>,
     last_fault_at: Instant,
@@ -250,7 +250,7 @@ impl TestClusterBuilder {
             own_settings: self.own_settings,
             members: Vec::new(),
             client: None,
-            former: Vec::new(),
+            previous: Vec::new(),
             faults: Vec::new(),
             last_fault_at: Instant::now(),
             has_cut_links: false,
@@ -525,7 +525,7 @@ impl TestCluster {
     #[track_caller]
     pub fn assert_invariants(&self) {
         let state = self.state.lock();
-        for node in state.members.iter().map(|member| &member.node).chain(&state.former) {
+        for node in state.members.iter().map(|member| &member.node).chain(&state.previous) {
             let report = node.admin().invariants();
             assert_eq!(report.violations, 0, "{} has seen violations: {:#?}", node.id(), report.seen);
         }

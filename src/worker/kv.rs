@@ -207,14 +207,14 @@ impl Kv {
 
 impl Kv {
     fn set(&mut self, key: &[u8], value: &Value, cx: &mut Context<Self>) -> Result<Stored> {
-        let former = self.values.get(key)?;
+        let previous = self.values.get(key)?;
         let row = self.values.next_row(key, value, cx.number_floor());
-        self.replace(former.as_ref(), row, cx)?;
-        Ok(Stored { new: former.is_none(), version: self.values.version() })
+        self.replace(previous.as_ref(), row, cx)?;
+        Ok(Stored { new: previous.is_none(), version: self.values.version() })
     }
 
-    fn replace(&mut self, former: Option<&Row>, row: Row, cx: &mut Context<Self>) -> Result<()> {
-        let changes = cx.prepare_value(former, row.clone(), self.values.room())?;
+    fn replace(&mut self, previous: Option<&Row>, row: Row, cx: &mut Context<Self>) -> Result<()> {
+        let changes = cx.prepare_value(previous, row.clone(), self.values.room())?;
         if !cx.has_tables() {
             return compat::kv::commit(self, &row, cx);
         }
@@ -301,8 +301,8 @@ impl Handle<CompareAndSet> for Kv {
         let CompareAndSet { key, expected, value } = request;
         check_key(&key)?;
         value.as_ref().map_or(Ok(()), Value::check)?;
-        let former = self.values.get(&key)?;
-        let version = former.as_ref().and_then(|row| Some(ValueRow::of(row)?.version));
+        let previous = self.values.get(&key)?;
+        let version = previous.as_ref().and_then(|row| Some(ValueRow::of(row)?.version));
         let is_expected = match expected {
             Precondition::Nothing => version.is_none(),
             Precondition::Anything => version.is_some(),
@@ -315,7 +315,7 @@ impl Handle<CompareAndSet> for Kv {
             Some(value) => self.set(&key, &value, cx).map(Compared::Stored),
             None => {
                 if version.is_some() {
-                    self.replace(former.as_ref(), Row::deletion(&key), cx)?;
+                    self.replace(previous.as_ref(), Row::deletion(&key), cx)?;
                 }
                 Ok(Compared::Removed)
             }
@@ -353,11 +353,11 @@ impl Query<Scan> for Kv {
 impl Handle<Delete> for Kv {
     async fn handle(&mut self, delete: Delete, cx: &mut Context<Self>) -> Result<bool> {
         check_key(&delete.key)?;
-        let former = self.values.get(&delete.key)?;
-        if former.is_some() {
-            self.replace(former.as_ref(), Row::deletion(&delete.key), cx)?;
+        let previous = self.values.get(&delete.key)?;
+        if previous.is_some() {
+            self.replace(previous.as_ref(), Row::deletion(&delete.key), cx)?;
         }
-        Ok(former.is_some())
+        Ok(previous.is_some())
     }
 }
 

@@ -296,9 +296,9 @@ impl<W: Replicated> Context<W> {
 
     /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have capacity for
     /// them.
-    pub(crate) fn prepare_value(&self, former: Option<&Row>, row: Row, mut room: usize) -> Result<Changes> {
+    pub(crate) fn prepare_value(&self, previous: Option<&Row>, row: Row, mut room: usize) -> Result<Changes> {
         let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut room);
-        transaction.replace_value(former, row)?;
+        transaction.replace_value(previous, row)?;
         if transaction.needs_room() {
             self.check_room()?;
         }

@@ -167,9 +167,9 @@ impl UnknownData {
             if may_lack_data { unknown_parts(change, encoding::encode(&decoded), worker) } else { None };
         match parts {
             Some(parts) => {
-                let former = self.state_to_check(worker, &parts);
+                let previous = self.state_to_check(worker, &parts);
                 worker.apply(decoded);
-                self.handle_unknown_applied(worker, former, &parts);
+                self.handle_unknown_applied(worker, previous, &parts);
             }
             None => worker.apply(decoded),
         }
@@ -209,14 +209,14 @@ impl UnknownData {
     fn handle_unknown_applied(
         &mut self,
         worker: &dyn AnyState,
-        former: Option<StoredState>,
+        previous: Option<StoredState>,
         parts: &UnknownParts,
     ) {
         self.kept.get_or_insert_with(|| Box::new(KeptData::new(self.state_len, None)));
 
-        let Some(former) = former else { return };
-        if former.bytes.len() > STATE_LEN_MAX {
-            self.begin_replay(former);
+        let Some(previous) = previous else { return };
+        if previous.bytes.len() > STATE_LEN_MAX {
+            self.begin_replay(previous);
             self.stop_merging(worker.kind());
         } else if let (Ok(state), Some(_)) = with_encoding(Encoding::Named, || worker.write_snapshot())
             && parts.are_in(&state)
@@ -230,7 +230,7 @@ impl UnknownData {
                 "a change has data that this version doesn't know, all further changes are kept up to a limit and then \
                  rejected: {ADVICE}"
             );
-            self.begin_replay(former);
+            self.begin_replay(previous);
         }
     }
 

@@ -59,7 +59,8 @@ pub const SNAPSHOT_KEY: &[u8] = b"plan";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ReplicaRecord {
     id: ReplicaId,
-    former: Vec<StoreId>,
+    #[serde(rename = "former")]
+    previous: Vec<StoreId>,
     /// True if everything it ever acknowledged was on disk before.
     after_disk: bool,
     sealed: Fence,
@@ -88,7 +89,7 @@ impl ReplicaRecord {
         );
         Self {
             id: write.id.clone(),
-            former: write.former_store_ids.clone(),
+            previous: write.former_store_ids.clone(),
             after_disk: write.acks == AckPolicy::AfterDisk,
             sealed: write.sealed_fence,
             commit_index: write.commit_index,
@@ -179,16 +180,16 @@ impl StoredContents {
 
     /// The store has all bytes of a state. The next write with this position will name it.
     pub fn set_state(&mut self, position: LogPosition, state: StateRecord) {
-        let former = self.next_state.replace(StateAt { position, state });
-        self.stale_states.extend(former.map(|stored| stored.state.number));
+        let previous = self.next_state.replace(StateAt { position, state });
+        self.stale_states.extend(previous.map(|stored| stored.state.number));
     }
 
     /// Returns the state that a record with this snapshot position names.
     #[inline]
     pub fn state_at(&mut self, snapshot: LogPosition) -> Option<StateRecord> {
         if let Some(next) = self.next_state.take_if(|stored| stored.position == snapshot) {
-            let former = self.state.replace(next);
-            self.stale_states.extend(former.map(|stored| stored.state.number));
+            let previous = self.state.replace(next);
+            self.stale_states.extend(previous.map(|stored| stored.state.number));
         }
         self.state.filter(|stored| stored.position == snapshot).map(|stored| stored.state)
     }
@@ -348,7 +349,7 @@ pub fn decode_write(mut bytes: Bytes) -> Option<(PartitionId, DiskWrite<Bytes>, 
     let write = DiskWrite {
         number: WriteNumber::default(),
         id: record.id,
-        former_store_ids: record.former,
+        former_store_ids: record.previous,
         acks: if record.after_disk { AckPolicy::AfterDisk } else { AckPolicy::BeforeDisk },
         sealed_fence: record.sealed,
         commit_index: record.commit_index,
@@ -465,7 +466,7 @@ pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<Stor
     };
     let saved = SavedReplica {
         id: record.id,
-        former_store_ids: record.former,
+        former_store_ids: record.previous,
         sealed_fence: record.sealed,
         commit_index: record.commit_index,
         snapshot_position: record.snapshot,

@@ -127,7 +127,7 @@ impl<R: Journaled> Journal<R> {
         let mut writer = self.writer.lock();
         // Replicas have noted the present segment as the place of the buffered records.
         writer.write()?;
-        let former = std::mem::replace(&mut writer.file, Arc::new(file));
+        let previous = std::mem::replace(&mut writer.file, Arc::new(file));
         let Some(Segments { mut earlier, .. }) = writer.segments.take() else {
             // Each replica's first record in a segment has its whole log, so the run files end here.
             writer.count = 0;
@@ -135,7 +135,7 @@ impl<R: Journaled> Journal<R> {
             return writer.begin_segment(&self.dir, manifest, BTreeMap::new(), None);
         };
         earlier.insert(writer.number, writer.len);
-        writer.begin_segment(&self.dir, manifest, earlier, Some(former))
+        writer.begin_segment(&self.dir, manifest, earlier, Some(previous))
     }
 
     /// Writes the changes of these replicas with one append, and waits for one fsync.

@@ -53,8 +53,8 @@ impl BootMarks {
     pub(super) fn at_open(file: &Backing, found: StoreMark, boot: Boot) -> Result<Self, StoreError> {
         let stored =
             file.read(Keyspace::Node, KEY)?.and_then(|bytes| codec::decode::<Self>(&bytes, LEN_MAX).ok());
-        let former = file.read(Keyspace::Node, boot_mark::KEY)?.and_then(|bytes| boot_mark::decode(&bytes));
-        let last = stored.into_iter().chain(former).find(|record| record.opened == found.boot);
+        let previous = file.read(Keyspace::Node, boot_mark::KEY)?.and_then(|bytes| boot_mark::decode(&bytes));
+        let last = stored.into_iter().chain(previous).find(|record| record.opened == found.boot);
         let Self { mut marks, has_served, .. } = last.unwrap_or_else(|| Self::new(found.boot));
 
         let is_alike = |mark: &FoundMark| mark.has_served == has_served;

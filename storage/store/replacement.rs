@@ -59,8 +59,8 @@ impl Store {
 
     /// Moves a new store in memory to the simulated disk of the store that it replaces, if that has one.
     #[must_use]
-    pub fn in_place_of(mut self, former: &Self) -> Self {
-        if let (Some(disk), Some(inner)) = (&former.inner.simulated, std::sync::Arc::get_mut(&mut self.inner))
+    pub fn in_place_of(mut self, previous: &Self) -> Self {
+        if let (Some(disk), Some(inner)) = (&previous.inner.simulated, std::sync::Arc::get_mut(&mut self.inner))
             && let Backing::Memory(memory) = &inner.backing
             && memory.write(node_batch(&inner.node)).is_ok()
         {

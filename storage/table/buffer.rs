@@ -27,11 +27,11 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn apply_entity(&mut self, record: &EntityRecord, has_files: bool) {
-        let former = self.entities.apply(record.clone(), has_files);
-        former.iter().for_each(|former| self.reminders.remove(former));
+        let previous = self.entities.apply(record.clone(), has_files);
+        previous.iter().for_each(|previous| self.reminders.remove(previous));
         self.reminders.insert(record);
-        self.kind_lens.handle_record(former.as_ref(), record, |id| self.collections.len_of(id));
-        if former.is_some() == record.is_deletion() {
+        self.kind_lens.handle_record(previous.as_ref(), record, |id| self.collections.len_of(id));
+        if previous.is_some() == record.is_deletion() {
             let kind = record.kind_and_key().0;
             match self.counts.get_mut(kind) {
                 Some(count) if record.is_deletion() => *count -= 1,

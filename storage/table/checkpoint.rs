@@ -175,35 +175,35 @@ impl<'a> Checkpoint<'a> {
 
     fn add_entity(&mut self, record: &EntityRecord) -> Result<()> {
         let cache = &self.below.files.cache;
-        let former = match self.cache_number.and_then(|table| cache.get::<EntityRecord>(table, record.key()))
+        let previous = match self.cache_number.and_then(|table| cache.get::<EntityRecord>(table, record.key()))
         {
             Some(cached) => (!cached.is_deletion()).then_some(cached),
             None => self.unless_damaged(self.below.entity(record.key()))?,
         };
         let kind = record.kind_and_key().0;
-        let removed = former.as_ref().map_or(0, AnyRow::stored_len) as u64;
+        let removed = previous.as_ref().map_or(0, AnyRow::stored_len) as u64;
         let added = if record.is_deletion() { 0 } else { record.stored_len() as u64 };
         self.garbage += removed;
         self.totals.entities_len = (self.totals.entities_len + added).saturating_sub(removed);
         change(&mut self.totals.kind_lens, kind, added, removed);
-        super::recount(&mut self.totals.counts, record, former.is_some());
+        super::recount(&mut self.totals.counts, record, previous.is_some());
         let times = times_of(record);
-        let former_times = former.as_ref().map(times_of).unwrap_or_default();
-        for ((tag, time), former_time) in
-            [cell::DUE, cell::SCHEDULED].into_iter().zip(times).zip(former_times)
+        let previous_times = previous.as_ref().map(times_of).unwrap_or_default();
+        for ((tag, time), previous_time) in
+            [cell::DUE, cell::SCHEDULED].into_iter().zip(times).zip(previous_times)
         {
-            if time != former_time {
+            if time != previous_time {
                 let key_at = |time| cell::time_key(tag, time, record.id());
-                self.garbage += former_time.map_or(0, |time| key_at(time).len() as u64);
-                self.derived.extend(former_time.map(|time| (key_at(time), None)));
+                self.garbage += previous_time.map_or(0, |time| key_at(time).len() as u64);
+                self.derived.extend(previous_time.map(|time| (key_at(time), None)));
                 self.derived.extend(time.map(|time| (key_at(time), Some(Vec::new()))));
             }
         }
         self.totals.scheduled_max = self.totals.scheduled_max.max(times[1]);
-        for id in former.iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)) {
+        for id in previous.iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)) {
             self.size_of(id)?.kind.clear();
         }
-        for id in record.collections().filter(|id| !former.as_ref().is_some_and(|former| former.owns(*id))) {
+        for id in record.collections().filter(|id| !previous.as_ref().is_some_and(|previous| previous.owns(*id))) {
             kind.clone_into(&mut self.size_of(id)?.kind);
         }
         Ok(())
@@ -225,9 +225,9 @@ impl<'a> Checkpoint<'a> {
             _ => self.unless_damaged(self.below.runs_of(id))?,
         };
         self.last_runs = Some(CollectionRuns { id, runs });
-        let former =
+        let previous =
             self.unless_damaged(stored::newest(runs, &cell::key(&cell::items_prefix(id), item.key())))?;
-        let removed = former.map_or(0, |value| ROW_OVERHEAD + item.key().len() + value.len()) as u64;
+        let removed = previous.map_or(0, |value| ROW_OVERHEAD + item.key().len() + value.len()) as u64;
         let added = if item.is_deletion() { 0 } else { item.stored_len() as u64 };
         self.garbage += removed;
         let size = self.size_of(id)?;
@@ -237,8 +237,8 @@ impl<'a> Checkpoint<'a> {
     }
 
     fn add_value(&mut self, row: &Row) -> Result<()> {
-        let former = self.unless_damaged(self.below.get(&cell::key(&[cell::VALUE], row.key())))?;
-        let removed = former.map(|value| row.key().len() + value.len());
+        let previous = self.unless_damaged(self.below.get(&cell::key(&[cell::VALUE], row.key())))?;
+        let removed = previous.map(|value| row.key().len() + value.len());
         let added = (!row.is_deletion()).then(|| row.key().len() + row.value().len());
         self.garbage += removed.unwrap_or(0) as u64;
         let [added, removed] =
@@ -259,12 +259,12 @@ impl<'a> Checkpoint<'a> {
     }
 
     fn add_sizes(&mut self, buffer: &Buffer) {
-        for (id, (former, mut size)) in std::mem::take(&mut self.sizes) {
+        for (id, (previous, mut size)) in std::mem::take(&mut self.sizes) {
             if is_index(id) {
                 INDEXES.clone_into(&mut size.kind);
             }
-            self.totals.entities_len = (self.totals.entities_len + size.len).saturating_sub(former.len);
-            change(&mut self.totals.kind_lens, &former.kind, 0, former.len);
+            self.totals.entities_len = (self.totals.entities_len + size.len).saturating_sub(previous.len);
+            change(&mut self.totals.kind_lens, &previous.kind, 0, previous.len);
             change(&mut self.totals.kind_lens, &size.kind, size.len, 0);
             if super::is_message_location(id) {
                 self.totals.trays.remove(&id.0);
@@ -272,7 +272,7 @@ impl<'a> Checkpoint<'a> {
             }
             // An empty collection with an owner is about to receive the items of a backup or a copy.
             let stays = size.count > 0 || buffer.kind_lens.is_owned(id);
-            if stays && size != former || !stays && former != CollectionSize::default() {
+            if stays && size != previous || !stays && previous != CollectionSize::default() {
                 self.derived.insert(cell::key(&[cell::SIZE], &id.0), stays.then(|| size.encode()));
             }
         }

@@ -69,11 +69,11 @@ impl Collections {
         if has_files {
             collection.deleted.apply(&item);
         }
-        let (added, former) = match item.is_deletion() {
+        let (added, previous) = match item.is_deletion() {
             true => (0, collection.items.take(&item)),
             false => (item.stored_len(), collection.items.replace(item)),
         };
-        let removed = former.as_ref().map_or(0, Row::stored_len);
+        let removed = previous.as_ref().map_or(0, Row::stored_len);
         collection.deleted_elsewhere += usize::from(added == 0 && removed == 0);
         collection.stored_len = collection.stored_len + added - removed;
         self.items_len = self.items_len + added - removed;
@@ -86,16 +86,16 @@ impl Collections {
 
     /// Deletes all items, and returns the growth in bytes.
     pub(super) fn clear(&mut self, id: CollectionId, has_files: bool) -> i64 {
-        let former = match has_files {
+        let previous = match has_files {
             true => self.by_id.insert(id, Arc::new(Collection { is_cleared: true, ..Collection::default() })),
             false => self.by_id.remove(&id),
         };
-        let Some(former) = former else { return 0 };
-        let len = former.stored_len;
+        let Some(previous) = previous else { return 0 };
+        let len = previous.stored_len;
         self.items_len -= len;
-        self.items_memory_len -= former.memory_len();
-        if former.items.len() > FREED_AT_ONCE && tokio::runtime::Handle::try_current().is_ok() {
-            tumen_base::task::spawn_blocking(move || drop(former));
+        self.items_memory_len -= previous.memory_len();
+        if previous.items.len() > FREED_AT_ONCE && tokio::runtime::Handle::try_current().is_ok() {
+            tumen_base::task::spawn_blocking(move || drop(previous));
         }
         -(len as i64)
     }

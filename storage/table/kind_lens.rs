@@ -25,22 +25,22 @@ impl KindLens {
     #[inline]
     pub(super) fn handle_record(
         &mut self,
-        former: Option<&EntityRecord>,
+        previous: Option<&EntityRecord>,
         record: &EntityRecord,
         len_of: impl Fn(CollectionId) -> usize,
     ) {
-        let removed = former.map_or(0, AnyRow::stored_len);
+        let removed = previous.map_or(0, AnyRow::stored_len);
         let added = if record.is_deletion() { 0 } else { record.stored_len() };
-        let has_collections = record.has_collections() || former.is_some_and(EntityRecord::has_collections);
+        let has_collections = record.has_collections() || previous.is_some_and(EntityRecord::has_collections);
         if removed == added && !has_collections {
             return;
         }
         let kind = record.kind_and_key().0;
         let mut growth = added as i64 - removed as i64;
-        for id in former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)) {
+        for id in previous.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)) {
             growth -= self.owners.remove(&id).map_or(0, |_| len_of(id) as i64);
         }
-        for id in record.collections().filter(|id| !former.is_some_and(|former| former.owns(*id))) {
+        for id in record.collections().filter(|id| !previous.is_some_and(|previous| previous.owns(*id))) {
             let owner =
                 self.lens.get_key_value(kind).map_or_else(|| kind.into(), |(kind, _)| Arc::clone(kind));
             growth += if self.owners.insert(id, owner).is_none() { len_of(id) as i64 } else { 0 };

@@ -58,7 +58,7 @@ impl Overlay {
     pub(super) fn push(&mut self, position: LogPosition, write: Write) {
         match &write {
             Write::Entity(record) => {
-                self.entities.replace(record.clone()).iter().for_each(|former| self.reminders.remove(former));
+                self.entities.replace(record.clone()).iter().for_each(|previous| self.reminders.remove(previous));
                 self.reminders.insert(record);
             }
             Write::Item(id, item) => {

@@ -54,9 +54,9 @@ impl Rewrite {
     /// Adds the newer runs, and replaces the table's files. It returns itself if a checkpoint is in the way.
     pub fn finish(mut self) -> Result<Option<Self>> {
         let Some(present) = self.table.stored() else { return Ok(None) };
-        let former = std::mem::replace(&mut self.source, Arc::clone(&present));
+        let previous = std::mem::replace(&mut self.source, Arc::clone(&present));
         if let Some(last) =
-            present.runs.iter().rposition(|run| !former.runs.iter().any(|it| Arc::ptr_eq(it, run)))
+            present.runs.iter().rposition(|run| !previous.runs.iter().any(|it| Arc::ptr_eq(it, run)))
         {
             self.add(Box::new(Merged::new(
                 present.runs[..=last].iter().map(|run| run.all(Unbounded)),

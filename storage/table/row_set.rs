@@ -78,22 +78,22 @@ impl<R: AnyRow> RowSet<R> {
         if has_files {
             self.deleted.apply(&row);
         }
-        let former = if row.is_deletion() {
+        let previous = if row.is_deletion() {
             self.sorted.get_mut().map(|sorted| sorted.remove(row.key()));
-            let former = self.rows.swap_take(row.key());
+            let previous = self.rows.swap_take(row.key());
             // This frees the memory of deleted rows. The distance between the two factors keeps the set from resizing all the
             // time.
             if self.rows.capacity() > 8 * self.rows.len().max(16) {
                 self.rows.shrink_to(2 * self.rows.len());
             }
-            former
+            previous
         } else {
             self.sorted.get_mut().map(|sorted| sorted.replace(row.clone()));
             self.stored_len += row.stored_len();
             self.rows.replace(row)
         };
-        self.stored_len -= former.as_ref().map_or(0, R::stored_len);
-        former
+        self.stored_len -= previous.as_ref().map_or(0, R::stored_len);
+        previous
     }
 
     #[inline]
@@ -200,9 +200,9 @@ impl<R: AnyRow> Deletions<R> {
                 self.memory_len += row.stored_len() + ROW_OVERHEAD;
             }
         } else if !self.rows.is_empty()
-            && let Some(former) = self.rows.take(row.key())
+            && let Some(previous) = self.rows.take(row.key())
         {
-            self.memory_len -= former.stored_len() + ROW_OVERHEAD;
+            self.memory_len -= previous.stored_len() + ROW_OVERHEAD;
         }
     }
 }

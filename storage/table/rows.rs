@@ -209,13 +209,13 @@ impl Rows {
 
 impl Keys {
     fn apply(&mut self, row: Row) {
-        if let Some(former) = self.rows.apply(row.clone(), false)
-            && let Some(time) = key_rows::time_of_key(&former)
+        if let Some(previous) = self.rows.apply(row.clone(), false)
+            && let Some(time) = key_rows::time_of_key(&previous)
         {
-            if let Some(owner) = owner_of_reply(&former) {
-                self.by_owner.remove(&(owner, former.clone()));
+            if let Some(owner) = owner_of_reply(&previous) {
+                self.by_owner.remove(&(owner, previous.clone()));
             }
-            self.by_time.remove(&(time, former));
+            self.by_time.remove(&(time, previous));
         }
         self.time = self.time.max(key_time_in(&row));
         self.by_owner.extend(owner_of_reply(&row).map(|owner| (owner, row.clone())));

@@ -170,9 +170,9 @@ impl Merged {
             if order != Ordering::Greater
                 && let Some(cell) = self.sources[at].0.take()
                 && order == Ordering::Less
-                && let Some((former_at, former)) = best.replace((at, cell))
+                && let Some((previous_at, previous)) = best.replace((at, cell))
             {
-                self.sources[former_at].0 = Some(former);
+                self.sources[previous_at].0 = Some(previous);
             }
         }
         Ok(best.map(|(at, cell)| (cell, at)))

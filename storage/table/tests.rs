@@ -77,9 +77,9 @@ fn change(model: &mut Model, random: &mut SmallRng) -> (Part, Vec<u8>) {
         format => {
             model.version += 1;
             model.values.insert(key.clone(), model.version);
-            let former = [&[0; 4][..], &1_u64.to_le_bytes(), &key, &[0; 16]].concat();
+            let previous = [&[0; 4][..], &1_u64.to_le_bytes(), &key, &[0; 16]].concat();
             let row = ValueRow { version: model.version, ..ValueRow::default() }.to_row(&key);
-            (Part::Values, if format == 10 { former } else { row.as_bytes().into() })
+            (Part::Values, if format == 10 { previous } else { row.as_bytes().into() })
         }
     }
 }
@@ -167,9 +167,9 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
     for sequence in 1..10_000 {
         match random.random_range(0..100) {
             0 => {
-                let former = writer.table().clone();
+                let previous = writer.table().clone();
                 drop(writer);
-                assert!(former.read().is_fenced());
+                assert!(previous.read().is_fenced());
                 (writer, logged) = (primary.begin_overlay(), committed.clone());
                 entries.clear();
             }

@@ -29,8 +29,8 @@ impl<F: FnMut()> Drop for Restore<F> {
 /// Runs code that polls its futures only once. During that code, tables are read on this thread.
 #[inline]
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
-    let former = MAY_BLOCK.replace(true);
-    let _restore = Restore(|| MAY_BLOCK.set(former));
+    let previous = MAY_BLOCK.replace(true);
+    let _restore = Restore(|| MAY_BLOCK.set(previous));
     work()
 }
 

@@ -22,6 +22,6 @@ async fn a_client_that_reconnects_continues_after_its_last_event_whatever_its_ur
     for request in ["GET /events", "GET /events?from=1", "GET /events?from=1f-7"] {
         assert_eq!(first_id(&http, request, &[("last-event-id", &first)]).await, format!("{boot}-2"));
     }
-    let of_former_boot = [("last-event-id", "1f-7")];
-    assert_eq!(first_id(&http, "GET /events?from=1", &of_former_boot).await, first);
+    let of_previous_boot = [("last-event-id", "1f-7")];
+    assert_eq!(first_id(&http, "GET /events?from=1", &of_previous_boot).await, first);
 }

@@ -181,10 +181,10 @@ async fn the_end_of_the_instance_fails_the_call_at_once_and_an_idempotent_one_fo
         let begun = Instant::now();
         let call = it.ask(1, Ask::Wait);
         let poll = it.ask(1, LongPoll);
-        let former = [take().await, take().await];
+        let previous = [take().await, take().await];
         it.cluster.stop(it.host()).await;
         assert_fails(call.await.unwrap(), "may have been carried out");
-        assert!(begun.elapsed() < 3 * SECOND && former.iter().all(ReplyTo::is_abandoned));
+        assert!(begun.elapsed() < 3 * SECOND && previous.iter().all(ReplyTo::is_abandoned));
         assert!(take().await.send(9));
         assert_eq!(poll.await.unwrap().unwrap(), 9);
         it.cluster.restart_all().await;

@@ -116,13 +116,13 @@ async fn timers_stop_with_the_lease_and_their_changes_are_replicated() {
     send("start").await;
     sleep(SECOND / 2).await;
     assert_eq!(ticks("entity", 3).await.len(), 3, "a timer keeps its entity active");
-    let former = cluster.primary_of("a");
-    cluster.split(&[former]);
+    let previous = cluster.primary_of("a");
+    cluster.split(&[previous]);
     cluster.settle().await;
     assert!(cluster.any_node().call("a", Count).await.unwrap() >= 3);
     assert_eq!(cluster.any_node().entities::<Ticker>().get("a").await.unwrap().unwrap().0, 4);
     let later = ticks("worker", 3).await;
-    assert!(later.len() >= 2 && later.iter().all(|(node, _)| *node != format!("node-{former}")), "{later:?}");
+    assert!(later.len() >= 2 && later.iter().all(|(node, _)| *node != format!("node-{previous}")), "{later:?}");
     send("cancel").await;
     assert_eq!(ticks("entity", 2).await, []);
 }
@@ -134,13 +134,13 @@ async fn a_singleton_follows_its_cron_expression_on_one_node_at_a_time() {
     assert_fails(node.start_singleton::<Ticker>("bad", "daily".into()).await, "is not a cron expression");
     node.start_singleton::<Ticker>("clock", "*/2 * * * * *".into()).await.unwrap();
     assert_eq!(ticks("once", 3).await.len(), 1);
-    let former = node.lookup("clock").unwrap().node.node;
-    cluster.split(&[cluster.number_of(&former)]);
+    let previous = node.lookup("clock").unwrap().node.node;
+    cluster.split(&[cluster.number_of(&previous)]);
     cluster.settle().await;
     let later = ticks("child", 7).await;
     assert!((3..=4).contains(&later.len()), "{later:?}");
     assert!(
-        later.iter().all(|(node, time)| node != former.as_str() && time.as_millis() % 2000 < 5),
+        later.iter().all(|(node, time)| node != previous.as_str() && time.as_millis() % 2000 < 5),
         "{later:?}"
     );
 }

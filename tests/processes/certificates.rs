@@ -29,7 +29,7 @@ fn write_chain(dir: &Path, [authority, intermediate, own]: [u64; 3]) -> TlsFiles
         params
     };
     let key = || KeyPair::generate().unwrap();
-    let former = CertifiedIssuer::self_signed(params("former", now() - DAY), key()).unwrap();
+    let previous = CertifiedIssuer::self_signed(params("former", now() - DAY), key()).unwrap();
     let authority = CertifiedIssuer::self_signed(params("authority", authority), key()).unwrap();
     let intermediate = CertifiedIssuer::signed_by(params("middle", intermediate), key(), &authority).unwrap();
     let mut own = params("own", own);
@@ -38,7 +38,7 @@ fn write_chain(dir: &Path, [authority, intermediate, own]: [u64; 3]) -> TlsFiles
     let own = own.signed_by(&own_key, &intermediate).unwrap();
     let files =
         TlsFiles { ca: dir.join("ca.crt"), cert: dir.join("node-1.crt"), key: dir.join("node-1.key") };
-    fs::write(&files.ca, former.pem() + &authority.pem()).unwrap();
+    fs::write(&files.ca, previous.pem() + &authority.pem()).unwrap();
     fs::write(&files.cert, own.pem() + &intermediate.pem()).unwrap();
     fs::write(&files.key, own_key.serialize_pem()).unwrap();
     files

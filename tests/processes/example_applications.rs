@@ -328,11 +328,11 @@ fn ractor_actors_keep_their_names_and_their_process_group_spans_the_nodes() {
         drop(say(["red", "green", "blue"][step as usize % 3], "meanwhile"));
     });
     let holder = |room: &str| cluster.try_get(1, &format!("/registry/{room}"));
-    let former = wait_until("the room runs", PATIENCE, || holder("red"));
+    let previous = wait_until("the room runs", PATIENCE, || holder("red"));
     let answer = client.http.post(&client.nodes[0], "/children/room/red/say", &json!("/crash")).unwrap();
     assert!(answer.text().contains("as requested"), "{}", answer.text());
     say("red", "again");
-    wait_until("the room has restarted", PATIENCE, || check(holder("red")? != former, || former.to_string()));
+    wait_until("the room has restarted", PATIENCE, || check(holder("red")? != previous, || previous.to_string()));
     wait_until("two rooms run on different nodes", PATIENCE, || {
         if holder("red")?["node"] != holder("green")?["node"] {
             return Ok(());

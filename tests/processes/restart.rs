@@ -169,10 +169,10 @@ fn a_founder_whose_data_directory_was_emptied_rejoins() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it relies on the proof of crashes")]
 fn after_a_full_stop_without_disks_one_cluster_is_founded() {
     let mut cluster = readme(Options::default());
-    let former = wait_until_healthy(&cluster);
+    let previous = wait_until_healthy(&cluster);
     (0..3).for_each(|number| cluster.kill9(number));
     cluster.start_all();
-    assert_ne!(wait_until_healthy(&cluster), former, "nobody remembers anything");
+    assert_ne!(wait_until_healthy(&cluster), previous, "nobody remembers anything");
     // A single node that starts the next day founds a cluster. On the same machine it can verify that the others have
     // exited.
     (0..3).for_each(|number| cluster.terminate(number));

@@ -140,7 +140,7 @@ impl Life {
         let nodes = self.cluster.numbers();
         eprintln!("seed {} at {:.3?}: {step:?} on {nodes:?}", self.cluster.seed(), self.begun.elapsed());
         let terms = step.terms(self.platform, nodes.len());
-        let former_loss = self.last_loss();
+        let previous_loss = self.last_loss();
         let saved_before = model(|model| model.values());
         model(|model| model.events.hooks_send = terms.service == Service::Full);
         let waits = self.begin_waits().await;
@@ -159,7 +159,7 @@ impl Life {
         self.come_to_rest(&format!("{step:?}")).await;
 
         let events = model(|model| std::mem::take(&mut model.events));
-        let outcome = Outcome { platform: self.platform, terms, events, saved_before, former_loss };
+        let outcome = Outcome { platform: self.platform, terms, events, saved_before, previous_loss };
         if let Err(err) = self.check_promises(&outcome).await {
             panic!("after {step:?}: {err}");
         }

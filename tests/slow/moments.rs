@@ -183,13 +183,13 @@ async fn repeated_work_has_its_former_ids_and_later_work_has_new_ones() {
     let backup = Operator::of(&cluster).back_up().await;
     cluster.advance(MINUTE + 10 * SECOND).await;
     sleep(SECOND).await;
-    let former = [0, 1, 3].map(charge_ids);
-    assert_eq!(former.each_ref().map(BTreeSet::len), [CHARGES; 3]);
+    let previous = [0, 1, 3].map(charge_ids);
+    assert_eq!(previous.each_ref().map(BTreeSet::len), [CHARGES; 3]);
 
     outside(|outside| outside.charges.clear());
     Operator::of(&cluster).restore(&backup, Existing::Replace).await;
     sleep(2 * SECOND).await;
-    assert_eq!([0, 1, 3].map(charge_ids), former);
+    assert_eq!([0, 1, 3].map(charge_ids), previous);
 
     cluster.advance(MINUTE).await;
     sleep(SECOND).await;
@@ -232,17 +232,17 @@ async fn tokens_exceed_those_that_the_former_cluster_issued_after_the_founding()
     original.rolling_restart().await;
     original.any_node().spawn_child::<Consumer>("consumer", 1_u64).await.unwrap();
     let backup = Operator::of(&original).back_up().await;
-    let former = [outside(|outside| outside.tokens[0]), token_of_entity(&original).await];
+    let previous = [outside(|outside| outside.tokens[0]), token_of_entity(&original).await];
     let now = original.any_node().now();
     drop(original);
 
     let cluster = start(|node| node.singleton::<Consumer>("consumer", 1_u64)).await;
-    assert!(token_of_entity(&cluster).await < former[1]);
+    assert!(token_of_entity(&cluster).await < previous[1]);
     cluster.advance(now.duration_since(cluster.any_node().now()).unwrap() + SECOND).await;
     Operator::of(&cluster).restore(&backup, Existing::Overwrite).await;
     sleep(SECOND).await;
-    assert!(outside(|outside| *outside.tokens.last().unwrap()) > former[0]);
-    assert!(token_of_entity(&cluster).await > former[1]);
+    assert!(outside(|outside| *outside.tokens.last().unwrap()) > previous[0]);
+    assert!(token_of_entity(&cluster).await > previous[1]);
 }
 
 async fn token_of_entity(cluster: &TestCluster) -> u64 {

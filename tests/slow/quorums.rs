@@ -214,12 +214,12 @@ async fn a_better_replica_that_returns_after_an_accepted_loss_starts_again() {
     start_again(&cluster, 0).await;
     let better = cluster.node(2).name().clone();
     assert!(preview(&cluster).await.absent.contains(&better.to_string()));
-    let former = cluster.node(WITNESS).admin().accept_loss(PARTITION).await.unwrap().given_up;
+    let previous = cluster.node(WITNESS).admin().accept_loss(PARTITION).await.unwrap().given_up;
     cluster.restart_all().await;
     // The next snapshot shows the replicas that count.
     cluster.stop(0).await;
     let record = cluster.node(WITNESS).snapshot().unwrap().users().assignments[0].record();
-    assert!(record.life_on(&better).is_some() && !record.contains(&former[0]), "{record:?}");
+    assert!(record.life_on(&better).is_some() && !record.contains(&previous[0]), "{record:?}");
     assert_eq!(write(&cluster, 0).await.unwrap(), 1);
     cluster.assert_invariants();
 }

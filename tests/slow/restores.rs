@@ -448,8 +448,8 @@ async fn the_deletions_of_a_rollback_survive_a_failover_and_end_with_their_id() 
 
 #[tokio::test]
 async fn a_backup_names_the_partition_whose_node_runs_a_release_without_backups() {
-    let former = |node: Builder| node.replicated::<Ledger>(|w| w.handles::<Book>());
-    let cluster = TestCluster::new(3).seed(1).start(former).await;
+    let previous = |node: Builder| node.replicated::<Ledger>(|w| w.handles::<Book>());
+    let cluster = TestCluster::new(3).seed(1).start(previous).await;
     cluster.deploy(|node| node.replicated::<Ledger>(|w| w.handles::<Book>().backs_up()));
     cluster.restart(0).await;
     cluster.settle().await;

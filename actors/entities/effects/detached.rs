@@ -89,8 +89,8 @@ impl Detached {
         };
 
         contact.reported_at = Instant::now();
-        if let Some(former) = contact.waiting.take() {
-            answer(messages, former, Instruction::Continue);
+        if let Some(previous) = contact.waiting.take() {
+            answer(messages, previous, Instruction::Continue);
         }
         let end = match news {
             News::Running { is_cancelled: false } if effect.is_cancelled() => {

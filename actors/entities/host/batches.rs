@@ -180,7 +180,7 @@ impl EntityHost {
                 table: self.partition.records.table().clone(),
                 reminders: activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
                 is_deleted: false,
-                former_timers: activation.timers.timers(),
+                previous_timers: activation.timers.timers(),
                 has_handler_begun: false,
                 has_rejected: false,
                 outgoing: Outgoing::new(self.messages.shared.clone(), self.messages.derives_ids()),

@@ -275,7 +275,7 @@ impl EntityHost {
             Finished::Entities(loaded) => {
                 loaded.into_iter().for_each(|it| self.handle_loaded(it.place, it.stored));
             }
-            Finished::Counts { former, exact: Some(exact) } => records.correct_counts(former, &exact),
+            Finished::Counts { previous, exact: Some(exact) } => records.correct_counts(previous, &exact),
             Finished::Counts { exact: None, .. } => {}
             Finished::Unchecked(round) => records.unreadable.handle_round(&records.store.table, now, &round),
             Finished::Delayed(until) => {

@@ -38,7 +38,7 @@ const IDS_AT_ONCE: usize = 16_384;
 
 /// The previous and the new record of an entity.
 pub(super) struct Replacement {
-    former: Option<EntityRecord>,
+    previous: Option<EntityRecord>,
     record: EntityRecord,
 }
 
@@ -140,13 +140,13 @@ impl EntityHost {
 
     /// Updates the in-memory state after these entities' new records were logged.
     pub(super) fn handle_replaced(&mut self, replaced: &Replaced) {
-        for (id, Replacement { former, record }) in replaced.iter() {
+        for (id, Replacement { previous, record }) in replaced.iter() {
             let stored = Some(record).filter(|record| !record.is_deletion());
             // An active entity still has its previous state, and its next handler would overwrite the restored state.
             if let Some(place) = self.active.find(id) {
                 self.active[place].reset(stored.cloned());
             }
-            self.partition.records.handle_logged(former.as_ref(), record);
+            self.partition.records.handle_logged(previous.as_ref(), record);
             self.partition.records.check_readable(stored);
             self.waits.wake(&self.partition, id);
             self.watches.wake(&self.partition, &mut self.messages, id);
@@ -292,7 +292,7 @@ fn restoring(
                     changes.clear(record.collections())?;
                 }
                 changes.replace_entity(present, &record)?;
-                replaced.insert(record.id().to_owned(), Replacement { former: stored, record });
+                replaced.insert(record.id().to_owned(), Replacement { previous: stored, record });
             }
             ExportPart::Letter { change, .. } => {
                 if !partition.log.has_tables() {
@@ -321,9 +321,9 @@ fn restoring(
     indexes.write(&mut changes)?;
 
     let mut items = Vec::new();
-    for Replacement { former, record } in replaced.values() {
+    for Replacement { previous, record } in replaced.values() {
         let entry = &mut Additions { items: &mut items, moves: &mut moves };
-        projections.handle_replaced(partition, messages, former.as_ref(), record, entry);
+        projections.handle_replaced(partition, messages, previous.as_ref(), record, entry);
     }
     for items in items {
         let growth = items.growth();
@@ -354,11 +354,11 @@ fn write_messages(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), Ca
 
 fn index_changes(partition: &Partition, replaced: &Replaced) -> IndexChanges {
     let mut changes = IndexChanges::default();
-    for Replacement { former, record } in replaced.values() {
+    for Replacement { previous, record } in replaced.values() {
         if partition.log.has_tables()
             && let Ok(kind) = partition.records.kinds().get(record.kind_and_key().0)
         {
-            changes.add_restored(kind, former.as_ref(), record);
+            changes.add_restored(kind, previous.as_ref(), record);
         }
     }
     changes

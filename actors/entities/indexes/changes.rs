@@ -39,11 +39,11 @@ impl IndexChanges {
     pub(crate) async fn of_handler(
         oversight: &Oversight,
         scope: &mut EntityScope,
-        former: Option<&EntityRecord>,
+        previous: Option<&EntityRecord>,
         record: &EntityRecord,
     ) -> Result<Option<Box<Self>>, CallError> {
         let kind = &*oversight.kind;
-        if has_same_state(former, record) {
+        if has_same_state(previous, record) {
             return Ok(None);
         }
 
@@ -60,7 +60,7 @@ impl IndexChanges {
 
         let known = match scope.index_values.take() {
             Some(known) => known,
-            None => values_in_write(oversight, former).await,
+            None => values_in_write(oversight, previous).await,
         };
         let mut changes = Self::default();
         if scope.log.has_tables() {
@@ -74,17 +74,17 @@ impl IndexChanges {
     pub(crate) fn add_restored(
         &mut self,
         kind: &EntityKind,
-        former: Option<&EntityRecord>,
+        previous: Option<&EntityRecord>,
         record: &EntityRecord,
     ) {
-        if kind.indexes.is_empty() || has_same_state(former, record) {
+        if kind.indexes.is_empty() || has_same_state(previous, record) {
             return;
         }
         // The index functions were already test-run on these records on another thread, unless they hung there.
         if self.len > RESTORED_LEN_MAX || index_functions::hangs_in(kind) {
             self.rebuild_all(kind);
         } else {
-            self.add(kind, record, &values_of(kind, former), &values_of(kind, Some(record)));
+            self.add(kind, record, &values_of(kind, previous), &values_of(kind, Some(record)));
         }
     }
 
@@ -92,24 +92,24 @@ impl IndexChanges {
         &mut self,
         kind: &EntityKind,
         record: &EntityRecord,
-        former: &[IndexValues],
+        previous: &[IndexValues],
         next: &[IndexValues],
     ) {
         let key = record.kind_and_key().1;
-        for (index, values) in kind.indexes.iter().zip(former.iter().zip(next)) {
+        for (index, values) in kind.indexes.iter().zip(previous.iter().zip(next)) {
             let collection = index.collection();
             match values {
-                (Ok(former), Ok(next)) if former == next => {}
-                (Ok(former), Ok(next)) => {
-                    let deleted = absent_from(next, former)
+                (Ok(previous), Ok(next)) if previous == next => {}
+                (Ok(previous), Ok(next)) => {
+                    let deleted = absent_from(next, previous)
                         .map(|value| Row::deletion(&[value, key.as_bytes()].concat()));
-                    let added = absent_from(former, next).map(|value| row_of(value, key));
+                    let added = absent_from(previous, next).map(|value| row_of(value, key));
                     let len_of =
                         |values: &[Vec<u8>]| values.iter().map(|it| it.len() + key.len()).sum::<usize>();
 
-                    let growth = len_of(next).saturating_sub(len_of(former));
+                    let growth = len_of(next).saturating_sub(len_of(previous));
                     self.rows.push((ItemChanges::of(collection, deleted.chain(added)), growth));
-                    self.len += len_of(next) + len_of(former);
+                    self.len += len_of(next) + len_of(previous);
                 }
                 // Either the rows to delete or those to write are unknown.
                 _ => self.rebuild(collection),

@@ -307,8 +307,8 @@ fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {
     }
 }
 
-pub(crate) fn has_same_state(former: Option<&EntityRecord>, record: &EntityRecord) -> bool {
+pub(crate) fn has_same_state(previous: Option<&EntityRecord>, record: &EntityRecord) -> bool {
     let is_same =
-        |former: &EntityRecord| former.version() == record.version() && former.state() == record.state();
-    !record.is_deletion() && former.is_some_and(is_same)
+        |previous: &EntityRecord| previous.version() == record.version() && previous.state() == record.state();
+    !record.is_deletion() && previous.is_some_and(is_same)
 }

@@ -104,10 +104,10 @@ fn add_batch(
     // The entry's own marks come first, because they are newer than the logged ones.
     let newest =
         [&moves.marks, messages.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
-    let former = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
+    let previous = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
     let new = batch.letters.len() as u64;
     let tally =
-        earlier.map(|earlier| Tally::after_batch(former, earlier.saturating_add(offered as u64 - new), new));
+        earlier.map(|earlier| Tally::after_batch(previous, earlier.saturating_add(offered as u64 - new), new));
 
     moves.marks.accept(batch.source, *last, tally);
     moves.added.extend(batch.letters.into_iter().map(|(_, message)| (MessageLocation::Inbox, message)));

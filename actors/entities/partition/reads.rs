@@ -57,7 +57,7 @@ pub(crate) enum Finished {
     Entities(Vec<Loaded>),
     /// See [`Records::correct_counts`].
     Counts {
-        former: Vec<i64>,
+        previous: Vec<i64>,
         exact: Option<BTreeMap<String, u64>>,
     },
     /// Entities whose states are to be checked.
@@ -166,9 +166,9 @@ impl Reads {
                 Finished::Entities(group.into_iter().map(load).collect())
             });
         }
-        if let Some(former) = records.take_due_counts(now) {
+        if let Some(previous) = records.take_due_counts(now) {
             let count = self.table.entity_counter();
-            self.start(|_| Finished::Counts { former, exact: count().ok() });
+            self.start(|_| Finished::Counts { previous, exact: count().ok() });
         }
         if let Some(after) = records.unreadable.take_due(now) {
             self.start(move |table| Finished::Unchecked(UnreadableEntities::read_round(table, &after)));

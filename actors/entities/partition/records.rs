@@ -65,10 +65,10 @@ impl Records {
         self.recount_at.take_if(|at| now >= *at).map(|_| self.counts.clone())
     }
 
-    /// Corrects the counts. `exact` is what the table contained when the counts were `former`.
-    pub(crate) fn correct_counts(&mut self, former: Vec<i64>, exact: &BTreeMap<String, u64>) {
-        for ((kind, count), former) in self.store.kinds.all.iter().zip(&mut self.counts).zip(former) {
-            let change = exact.get(kind.name).map_or(0, |exact| *exact as i64) - former;
+    /// Corrects the counts. `exact` is what the table contained when the counts were `previous`.
+    pub(crate) fn correct_counts(&mut self, previous: Vec<i64>, exact: &BTreeMap<String, u64>) {
+        for ((kind, count), previous) in self.store.kinds.all.iter().zip(&mut self.counts).zip(previous) {
+            let change = exact.get(kind.name).map_or(0, |exact| *exact as i64) - previous;
             *count += change;
             kind.counters.stored.fetch_add(change, Ordering::Relaxed);
         }
@@ -169,10 +169,10 @@ impl Records {
         Transaction::begin(&self.kind, room)
     }
 
-    /// Updates the counts after the change from `former` to `record` was logged.
-    pub(crate) fn handle_logged(&mut self, former: Option<&EntityRecord>, record: &EntityRecord) {
+    /// Updates the counts after the change from `previous` to `record` was logged.
+    pub(crate) fn handle_logged(&mut self, previous: Option<&EntityRecord>, record: &EntityRecord) {
         self.unreadable.handle_replaced(record);
-        if former.is_some() == record.is_deletion() {
+        if previous.is_some() == record.is_deletion() {
             self.count(record.kind_and_key().0, if record.is_deletion() { -1 } else { 1 });
         }
     }

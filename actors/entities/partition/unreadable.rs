@@ -141,7 +141,7 @@ impl UnreadableEntities {
     /// Called when an entity was changed or deleted. If only its reminders have changed, it stays unreadable.
     pub(crate) fn handle_replaced(&mut self, record: &EntityRecord) {
         let found = self.found.get_mut();
-        if !found.is_empty() && found.get(record.id()).is_some_and(|former| *former != hash_of(record)) {
+        if !found.is_empty() && found.get(record.id()).is_some_and(|previous| *previous != hash_of(record)) {
             found.remove(record.id());
             self.uncount(record.id());
         }

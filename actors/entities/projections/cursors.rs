@@ -158,8 +158,8 @@ impl<'a> Follower<'a> {
     fn write_within_share(&self, cursor: &Cursor, moves: &mut Moves) -> Result<(), CallError> {
         let message = self.message_with(cursor);
         let count = usize::from(self.effect.is_none());
-        let former_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
-        let growth = message.len().saturating_sub(former_len);
+        let previous_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
+        let growth = message.len().saturating_sub(previous_len);
         if !self.messages.shared.effects().has_room(self.id, self.name, count, growth) {
             return Err(self.refuse());
         }

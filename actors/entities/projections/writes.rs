@@ -139,7 +139,7 @@ impl Projections {
         }
 
         let fence = partition.slot.fence();
-        let last_writer = partition.lock_log().former_epoch()?;
+        let last_writer = partition.lock_log().previous_epoch()?;
         for Followed { registration, .. } in &mut self.followed {
             // A version without projections leaves the registration untouched, and deletes unread events (J5).
             if registration.epoch < last_writer {

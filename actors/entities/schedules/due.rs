@@ -81,8 +81,8 @@ impl Schedule {
         place: ActivationPlace,
         at: Option<Instant>,
     ) {
-        if let Some(former) = std::mem::replace(&mut active[place].check_at, at) {
-            self.checks.remove(&Check { at: former, place });
+        if let Some(previous) = std::mem::replace(&mut active[place].check_at, at) {
+            self.checks.remove(&Check { at: previous, place });
         }
         self.checks.extend(at.map(|at| Check { at, place }));
     }

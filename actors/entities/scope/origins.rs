@@ -56,8 +56,8 @@ impl EntityScope {
         rows.retain(|row| is_set(row.key()));
 
         let collection = if let Some(collection) = self.outgoing.origins {
-            let former = stored?.reminders();
-            let removed = former.iter().map(|reminder| reminder.name.as_bytes()).filter(|name| !is_set(name));
+            let previous = stored?.reminders();
+            let removed = previous.iter().map(|reminder| reminder.name.as_bytes()).filter(|name| !is_set(name));
             rows.extend(removed.map(Row::deletion));
             collection
         } else {

@@ -37,7 +37,7 @@ pub(crate) fn append(
     let mut id = last_id(table, stored)?;
     let mut change = ItemChanges::new(collection);
     let tag = random_u64() as u32;
-    let former_last = id.number();
+    let previous_last = id.number();
     for event in events {
         let (next, start) = id.next(tag);
         id = next;
@@ -46,7 +46,7 @@ pub(crate) fn append(
 
     let oldest_kept = id.number().saturating_sub(kept.into()) + 1;
     let is_stored = |number: u64| -> Result<bool, TableError> {
-        Ok((1..=former_last).contains(&number) && table.item(collection, &EventId::key_of(number))?.is_some())
+        Ok((1..=previous_last).contains(&number) && table.item(collection, &EventId::key_of(number))?.is_some())
     };
     let expired = oldest_kept.saturating_sub(events.len() as u64).max(1)..oldest_kept;
     if is_stored(expired.start - 1)? {

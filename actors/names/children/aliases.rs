@@ -21,10 +21,10 @@ pub struct Aliases {
 
 impl Aliases {
     /// Sets or removes a singleton's previous name.
-    pub fn set(&self, name: &Name, former: Option<&Name>) {
+    pub fn set(&self, name: &Name, previous: Option<&Name>) {
         let mut former_names = self.former_names.lock();
-        match former {
-            Some(former) => former_names.insert(name.clone(), former.clone()),
+        match previous {
+            Some(previous) => former_names.insert(name.clone(), previous.clone()),
             None => former_names.remove(name),
         };
         self.is_used.store(!former_names.is_empty(), Ordering::Release);
@@ -44,19 +44,19 @@ impl Aliases {
 pub(crate) async fn resolve<'a>(
     table: &NameTable,
     name: &'a Name,
-    former: &'a Name,
+    previous: &'a Name,
     deadline: Instant,
 ) -> &'a Name {
     let mut watch = table.watch(name);
-    let mut watch_of_former = table.watch(former);
+    let mut watch_of_previous = table.watch(previous);
     while table.claim(name).is_none() && Instant::now() < deadline {
-        if table.claim(former).is_some_and(|claim| ClaimStage::of(claim.child()) != ClaimStage::Ending) {
-            return former;
+        if table.claim(previous).is_some_and(|claim| ClaimStage::of(claim.child()) != ClaimStage::Ending) {
+            return previous;
         }
         tokio::select! {
             biased;
             () = watch.changed() => {}
-            () = watch_of_former.changed() => {}
+            () = watch_of_previous.changed() => {}
             () = tokio::time::sleep_until(deadline) => {}
         }
     }

@@ -471,7 +471,7 @@ impl DistributedSupervisor {
         state.snapshot = Some(Arc::clone(snapshot));
 
         if !self.shared.each_side_serves {
-            self.end_former_eras(myself, state, snapshot);
+            self.end_previous_eras(myself, state, snapshot);
         }
 
         let serves = self.may_serve(snapshot);
@@ -655,8 +655,8 @@ impl Actor for DistributedSupervisor {
 
         // The children of this actor's previous instance exited together with it.
         let failed = Exit::Failed("the supervisor failed".into());
-        let former = self.with_children(|children| children.instance_ids());
-        for instance in former {
+        let previous = self.with_children(|children| children.instance_ids());
+        for instance in previous {
             let actions =
                 self.with_children(|children| children.handle_ended(instance, failed.clone(), None));
             self.perform(&myself, &mut state, actions);

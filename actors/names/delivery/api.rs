@@ -79,12 +79,12 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
-        let Some(former) = self.parts.aliases.get(to.name) else {
+        let Some(previous) = self.parts.aliases.get(to.name) else {
             return boxed_in_place(|| self.parts.messenger.call(to, message, body, callers, options));
         };
         Box::pin(async move {
             let deadline = Deadline::after(options.within).instant();
-            let name = aliases::resolve(self.table(), to.name, &former, deadline).await;
+            let name = aliases::resolve(self.table(), to.name, &previous, deadline).await;
             let within = deadline.saturating_duration_since(tokio::time::Instant::now());
             self.parts
                 .messenger
@@ -136,10 +136,10 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> Result<(), NameFailure> {
-        if let Some(former) = self.parts.aliases.get(to.name)
+        if let Some(previous) = self.parts.aliases.get(to.name)
             && self.table().claim(to.name).is_none()
         {
-            return self.parts.messenger.cast(Recipient { name: &former, ..to }, message, body, options);
+            return self.parts.messenger.cast(Recipient { name: &previous, ..to }, message, body, options);
         }
         self.parts.messenger.cast(to, message, body, options)
     }

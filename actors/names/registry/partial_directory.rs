@@ -72,11 +72,11 @@ impl PartialDirectory {
 
     /// Adds the next part. `None`: it doesn't continue the earlier ones, and the directory must be requested from the
     /// start.
-    pub(crate) fn add_part(former: Option<Self>, part: EncodedPart) -> Option<AssemblyResult> {
+    pub(crate) fn add_part(previous: Option<Self>, part: EncodedPart) -> Option<AssemblyResult> {
         let EncodedPart { after, steps, position, last, claims, meta, upto } = part;
-        let (mut all, mut all_meta) = match (former, after) {
+        let (mut all, mut all_meta) = match (previous, after) {
             (_, None) => Default::default(),
-            (Some(former), Some(after)) if former.upto == after => (former.claims, former.meta),
+            (Some(previous), Some(after)) if previous.upto == after => (previous.claims, previous.meta),
             (Some(_) | None, Some(_)) => return None,
         };
         for EncodedStep { claims: changed_claims, meta, .. } in steps {
@@ -156,9 +156,9 @@ mod tests {
         assert!(table.apply_step(directory(), previous, last, step));
     }
 
-    fn next(table: &NameTable, former: Option<PartialDirectory>) -> Option<AssemblyResult> {
-        let part = table.part(directory(), former.as_ref().map(PartialDirectory::progress));
-        PartialDirectory::add_part(former, EncodedPart::of(part))
+    fn next(table: &NameTable, previous: Option<PartialDirectory>) -> Option<AssemblyResult> {
+        let part = table.part(directory(), previous.as_ref().map(PartialDirectory::progress));
+        PartialDirectory::add_part(previous, EncodedPart::of(part))
     }
 
     fn contents(table: &NameTable) -> (Directory, LogPosition) {
@@ -168,12 +168,12 @@ mod tests {
     #[test]
     fn a_long_directory_is_sent_in_many_parts_and_assembled_completely() {
         let table = table(300, 60);
-        let mut former = None;
+        let mut previous = None;
         let mut parts = 0;
         let (got, at) = loop {
             parts += 1;
-            match next(&table, former.take()).unwrap() {
-                AssemblyResult::Incomplete(more) => former = Some(more),
+            match next(&table, previous.take()).unwrap() {
+                AssemblyResult::Incomplete(more) => previous = Some(more),
                 AssemblyResult::Complete(got, at) => break (got, at),
             }
         };
@@ -184,11 +184,11 @@ mod tests {
     #[test]
     fn writes_and_removals_during_a_download_are_applied() {
         let table = table(300, 40);
-        let mut former = None;
+        let mut previous = None;
         let mut round = 0_usize;
         let (got, at) = loop {
-            match next(&table, former.take()).unwrap() {
-                AssemblyResult::Incomplete(more) => former = Some(more),
+            match next(&table, previous.take()).unwrap() {
+                AssemblyResult::Incomplete(more) => previous = Some(more),
                 AssemblyResult::Complete(got, at) => break (got, at),
             }
             round += 1;

@@ -155,14 +155,14 @@ impl Reclaimer {
     /// After a recovery or an accepted loss, this node's table may have more than the directories. This resubmits the
     /// difference.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
-        let Some(former) = self.last_snapshot.lock().replace(Arc::clone(snapshot)) else { return };
+        let Some(previous) = self.last_snapshot.lock().replace(Arc::clone(snapshot)) else { return };
         // The table of a node that was removed is outdated.
-        if self.each_side_serves || former.cluster != snapshot.cluster || !self.table.is_member(&self.me) {
+        if self.each_side_serves || previous.cluster != snapshot.cluster || !self.table.is_member(&self.me) {
             return;
         }
 
         let lost: Vec<PartitionId> =
-            directories().filter(|id| Era::of(snapshot, *id) > Era::of(&former, *id)).collect();
+            directories().filter(|id| Era::of(snapshot, *id) > Era::of(&previous, *id)).collect();
         if !lost.is_empty() {
             self.spawn_reclaim(self.begin_reclaim(&lost));
         }

@@ -410,21 +410,21 @@ impl NameTable {
             inner.entries.keys().filter(|name| contents.get(name).is_none()).cloned().collect();
         gone.sort();
         for name in gone {
-            let former = inner.entries.get(&name).map(NameEntry::claim);
-            events.extend(former.and_then(|former| unregistered_event(&name, &former)));
+            let previous = inner.entries.get(&name).map(NameEntry::claim);
+            events.extend(previous.and_then(|previous| unregistered_event(&name, &previous)));
             self.put(&mut inner, &name, None);
         }
 
         for (name, claim) in contents.iter() {
-            let former = inner.entries.get(name).map(NameEntry::claim);
-            if former.as_ref().is_some_and(|former| former.number > claim.number) {
+            let previous = inner.entries.get(name).map(NameEntry::claim);
+            if previous.as_ref().is_some_and(|previous| previous.number > claim.number) {
                 // The directory has lost entries. The name's queue would wait for a higher number.
                 self.put(&mut inner, name, None);
             }
-            let moved = former.as_ref().map(|claim| (claim.number, claim.holder().cloned()))
+            let moved = previous.as_ref().map(|claim| (claim.number, claim.holder().cloned()))
                 != Some((claim.number, claim.holder().cloned()));
             if moved {
-                events.extend(former.and_then(|former| unregistered_event(name, &former)));
+                events.extend(previous.and_then(|previous| unregistered_event(name, &previous)));
                 events.extend(claim.holder().map(|holder| DirectoryEvent::Registered {
                     name: name.clone(),
                     claim_number: claim.number,
@@ -496,9 +496,9 @@ impl NameTable {
             hash_map::Entry::Vacant(vacant) => drop(vacant.insert(entry)),
             // The messages that wait for the name now wait for its next holder.
             hash_map::Entry::Occupied(mut occupied) => {
-                let former = std::mem::replace(occupied.get_mut(), entry);
-                occupied.get_mut().keep_last_node(&former);
-                if let Some(queue) = former.into_queue() {
+                let previous = std::mem::replace(occupied.get_mut(), entry);
+                occupied.get_mut().keep_last_node(&previous);
+                if let Some(queue) = previous.into_queue() {
                     queue.unbind();
                     queue.wake();
                     occupied.get_mut().set_queue(queue);
@@ -573,8 +573,8 @@ impl NameTable {
     pub(crate) fn clear(&self) {
         for shard in &self.shared.shards {
             let mut inner = shard.inner.write();
-            let former = self.shared.trees.replace(&mut inner, &self.shared.watchers, std::mem::take);
-            for queue in former.entries.into_values().filter_map(NameEntry::into_queue) {
+            let previous = self.shared.trees.replace(&mut inner, &self.shared.watchers, std::mem::take);
+            for queue in previous.entries.into_values().filter_map(NameEntry::into_queue) {
                 queue.close(CloseReason::LeftCluster);
             }
             shard.position.send_replace(LogPosition::ZERO);
@@ -622,15 +622,15 @@ impl NameCounters {
     }
 }
 
-fn unregistered_event(name: &Name, former: &Claim) -> Option<DirectoryEvent> {
-    let holder = former.holder()?.clone();
+fn unregistered_event(name: &Name, previous: &Claim) -> Option<DirectoryEvent> {
+    let holder = previous.holder()?.clone();
     Some(DirectoryEvent::Unregistered {
         name: name.clone(),
-        claim_number: former.number,
+        claim_number: previous.number,
         holder: Some(holder),
-        kind: former.kind().cloned(),
+        kind: previous.kind().cloned(),
         reason: Reason::Normal,
-        will_restart: former.child().is_some(),
+        will_restart: previous.child().is_some(),
     })
 }
 

@@ -26,13 +26,13 @@ use crate::node::supervision::{self, ActorSettings};
 use crate::opaque::Opaque;
 use crate::overload::capacity::Meter;
 
-/// Starts the node's actors, then its tasks, and then its search for a cluster. `former` lists the members that the
+/// Starts the node's actors, then its tasks, and then its search for a cluster. `previous` lists the members that the
 /// node last knew.
 pub(super) async fn launch(
     parts: &Arc<Opaque<NodeParts>>,
     settings: Settings,
     kinds: KindsByGroup,
-    former: Vec<KnownMember>,
+    previous: Vec<KnownMember>,
 ) -> Result<(), StartError> {
     let reports = Arc::new(reports::partitions(parts, &kinds));
     let actors = ActorSettings {
@@ -54,7 +54,7 @@ pub(super) async fn launch(
 
     // This comes last, so that every part is ready for the first session.
     parts.transport.start();
-    look_for_cluster(parts, former);
+    look_for_cluster(parts, previous);
     Ok(())
 }
 
@@ -177,8 +177,8 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
 
 /// Dials the previously known members. The node also consults its arbiter if it has one, or else bootstraps a cluster
 /// if it may.
-fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, former: Vec<KnownMember>) {
-    let addresses = former.into_iter().map(|member| member.address).collect();
+fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, previous: Vec<KnownMember>) {
+    let addresses = previous.into_iter().map(|member| member.address).collect();
     parts.lifecycle.spawn_until_stopping(bootstrap::dial_members(Arc::clone(parts), addresses));
 
     if let Some(arbitration) = &parts.arbitration {

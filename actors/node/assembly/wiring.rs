@@ -129,9 +129,9 @@ fn replication_config(settings: &Settings, budget: MemoryBudget) -> replication:
     }
 }
 
-/// Creates the part that bootstraps a cluster, if this node may do so. `former` lists the members that the node last
+/// Creates the part that bootstraps a cluster, if this node may do so. `previous` lists the members that the node last
 /// knew.
-pub(super) fn founder(settings: &Settings, was_interrupted: bool, former: &[KnownMember]) -> Option<Founder> {
+pub(super) fn founder(settings: &Settings, was_interrupted: bool, previous: &[KnownMember]) -> Option<Founder> {
     if !settings.may_found {
         return None;
     }
@@ -140,7 +140,7 @@ pub(super) fn founder(settings: &Settings, was_interrupted: bool, former: &[Know
         is_findable: settings.is_findable,
         waits_for_members: !settings.consistency.is_available(),
     };
-    let logic = FoundingDecision::new(settings.name.clone(), config, former.to_vec());
+    let logic = FoundingDecision::new(settings.name.clone(), config, previous.to_vec());
     Some(Founder::new(
         settings.cluster.clone(),
         settings.groups.clone(),

@@ -193,9 +193,9 @@ impl CurrentRaftNode {
         &self,
         open: impl FnOnce(&Store) -> Result<Store, StartError> + Send,
     ) -> Result<(), StartError> {
-        let former = self.load();
-        former.stop().await;
-        let store = open(&former.store)?.in_place_of(&former.store);
+        let previous = self.load();
+        previous.stop().await;
+        let store = open(&previous.store)?.in_place_of(&previous.store);
         let node =
             RaftNode::start(&self.settings, store, &self.transport, self.clock, &self.identity).await?;
         self.node.store(Arc::new(node));
@@ -203,8 +203,8 @@ impl CurrentRaftNode {
     }
 
     /// Deletes the previous store, and returns an empty one with a new store id.
-    pub(crate) fn recreate_store(&self, former: &Store) -> Result<Store, StartError> {
-        if let Some(file) = former.path() {
+    pub(crate) fn recreate_store(&self, previous: &Store) -> Result<Store, StartError> {
+        if let Some(file) = previous.path() {
             std::fs::remove_file(file).map_err(|error| {
                 StartError::Store(format!("{} cannot be removed: {error}", file.display()))
             })?;

@@ -74,8 +74,8 @@ impl ProjectionReports {
                 }));
             }
         }
-        let mut former = self.stuck.lock();
-        std::mem::replace(&mut *former, stuck) != *former
+        let mut previous = self.stuck.lock();
+        std::mem::replace(&mut *previous, stuck) != *previous
     }
 
     /// The reasons for the health monitor.

@@ -211,7 +211,7 @@ pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: Clust
     }
 
     if let Err(error) =
-        raft_events::replace_raft_node(parts, |former| parts.raft.recreate_store(former)).await
+        raft_events::replace_raft_node(parts, |previous| parts.raft.recreate_store(previous)).await
     {
         return parts
             .lifecycle
@@ -239,7 +239,7 @@ pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: Clust
         parts.runtime.ports.router.cast(RouterMsg::LeftCluster);
         // A side creates its first snapshot with the nodes that are present.
         let create_with_one_node = parts.identity.each_side_serves();
-        let stage = parts.sides.former().stage;
+        let stage = parts.sides.previous().stage;
         parts
             .runtime
             .ports

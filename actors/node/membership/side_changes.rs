@@ -26,7 +26,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Epoch, GroupId, NodeBoot, PartitionId, Version};
 
 use super::bootstrap;
-use super::sides::FormerSide;
+use super::sides::PreviousSide;
 use crate::clock;
 use crate::node::consensus::raft_events;
 use crate::node::parts::NodeParts;
@@ -135,7 +135,7 @@ fn begin_moving(parts: &NodeParts, to: ClusterSummary) -> Option<ClusterId> {
     if !parts.runtime.lease_guard.force_leaving() {
         return None;
     }
-    parts.sides.record_former(snapshot.as_deref(), parts.configuration.of(cluster));
+    parts.sides.record_previous(snapshot.as_deref(), parts.configuration.of(cluster));
     parts.identity.begin_move(to);
     parts.identity.client_writes.force_leaving();
     // This must not wait, because the leader of the other side announces itself next.
@@ -184,7 +184,7 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
         return;
     }
 
-    let FormerSide { groups, configuration, .. } = parts.sides.former();
+    let PreviousSide { groups, configuration, .. } = parts.sides.previous();
     let name = parts.identity.cluster_name.clone();
     let founding = Founding { id, name, founded_at, generation, groups };
     let deadline = parts.clock.now() + FOUNDING_WITHIN;

@@ -31,7 +31,7 @@ pub(crate) struct Sides {
 
 #[derive(Debug, Default)]
 struct Inner {
-    former: FormerSide,
+    previous: PreviousSide,
     /// True if the previous side's configuration still has to be compared with the next cluster's.
     must_compare: bool,
     /// The peers. The flag is true if the coordinator has the peer as a candidate.
@@ -40,7 +40,7 @@ struct Inner {
 
 /// The cluster that a node was last in. A new side is bootstrapped with the same groups, configuration and format.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FormerSide {
+pub(crate) struct PreviousSide {
     pub(crate) groups: Vec<(GroupId, GroupSpec)>,
     pub(crate) configuration: Arc<Configuration>,
     pub(crate) stage: SwitchStage,
@@ -57,39 +57,39 @@ impl Sides {
     }
 
     /// Records the cluster that this node is leaving, as far as it knows it.
-    pub(crate) fn record_former(
+    pub(crate) fn record_previous(
         &self,
         snapshot: Option<&Snapshot>,
         configuration: Option<Arc<Configuration>>,
     ) {
         let mut inner = self.inner.lock();
         if let Some(snapshot) = snapshot {
-            inner.former.stage = snapshot.switch_stage();
-            inner.former.groups =
+            inner.previous.stage = snapshot.switch_stage();
+            inner.previous.groups =
                 snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect();
         }
         if let Some(configuration) = configuration {
-            inner.former.configuration = configuration;
+            inner.previous.configuration = configuration;
             inner.must_compare = true;
         }
     }
 
     /// Returns the cluster that this node was in last.
-    pub(crate) fn former(&self) -> FormerSide {
-        self.inner.lock().former.clone()
+    pub(crate) fn previous(&self) -> PreviousSide {
+        self.inner.lock().previous.clone()
     }
 
     /// Logs which entries of the previous side's configuration no longer apply. This happens once for each previous
     /// side.
     pub(crate) fn compare_configuration(&self, now: &Configuration) {
-        let former = {
+        let previous = {
             let mut inner = self.inner.lock();
             if !std::mem::take(&mut inner.must_compare) {
                 return;
             }
-            Arc::clone(&inner.former.configuration)
+            Arc::clone(&inner.previous.configuration)
         };
-        let differing: Vec<_> = former.differing(now).collect();
+        let differing: Vec<_> = previous.differing(now).collect();
         if let Some(first) = differing.first() {
             tracing::warn!(
                 node = %self.identity.info.id, keys = differing.len(), %first, version = %now.version(),

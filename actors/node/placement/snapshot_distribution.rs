@@ -180,8 +180,8 @@ fn dial_members(parts: &NodeParts, snapshot: &Snapshot, dialled: &mut BTreeSet<N
     // Stop dialling removed members here. Membership does that only for nodes that it knows, and a member may have
     // exited before this node joined.
     let members = snapshot.members.iter().map(|member| member.name().clone()).collect_set();
-    for former in dialled.difference(&members).filter(|former| view.node(former).is_none()) {
-        parts.transport.forget(former);
+    for previous in dialled.difference(&members).filter(|previous| view.node(previous).is_none()) {
+        parts.transport.forget(previous);
     }
     dialled.clone_from(&members);
     parts.transport.set_members(members);

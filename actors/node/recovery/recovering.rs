@@ -243,18 +243,18 @@ pub(crate) async fn begin_generation(
         state.configuration = known;
     }
 
-    let former = match claim {
+    let previous = match claim {
         Some(claim) => Arc::new(lost_majority::predecessor_of(claim.holder, &survey.plan)),
         None => Arc::clone(&survey.plan),
     };
-    let term = Term(term.max(former.term).max(parts.view.leader_term()).0 + LEAP);
+    let term = Term(term.max(previous.term).max(parts.view.leader_term()).0 + LEAP);
     let random = claim.map_or_else(clock::random_u64, |claim| claim.holder.generation.0);
     let now = claim.map_or_else(|| parts.clock.unix(), |claim| claim.time);
 
     let kind_ids = parts.runtime.replication.cluster_kinds().known().kind_ids_of(&survey.plan);
     let mut survivor = parts.identity.info.clone();
     kind_ids.map_err(|reason| NotRecovered::Unable(reason.to_string()))?.record_in([&mut survivor]);
-    let next = state.recovered(&former, &survivor, held, term, random, now);
+    let next = state.recovered(&previous, &survivor, held, term, random, now);
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));
     };
@@ -271,8 +271,8 @@ pub(crate) async fn begin_generation(
     set_outdated_aside(parts, survey).await;
 
     let aside = set_aside_dir(parts, survey.lineage);
-    let begun = raft_events::replace_raft_node(parts, |former| {
-        back_up_votes(former, aside.as_deref())?;
+    let begun = raft_events::replace_raft_node(parts, |previous| {
+        back_up_votes(previous, aside.as_deref())?;
         let records = |store_id| {
             let records = consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1);
             records.expect("it was encoded a moment ago")
@@ -345,8 +345,8 @@ pub(crate) fn is_succeeded_by(parts: &Arc<Opaque<NodeParts>>, snapshot: &Snapsho
 }
 
 /// Copies the votes of a store that is about to be replaced, for an operator.
-fn back_up_votes(former: &Store, aside: Option<&Path>) -> Result<(), StartError> {
-    let (Some(file), Some(aside)) = (former.path(), aside) else { return Ok(()) };
+fn back_up_votes(previous: &Store, aside: Option<&Path>) -> Result<(), StartError> {
+    let (Some(file), Some(aside)) = (previous.path(), aside) else { return Ok(()) };
     let copied = private_files::create_dir_all(aside).and_then(|()| {
         let name = file.file_name().unwrap_or_default();
         store::set_aside::copy(file, &aside.join(name))?;

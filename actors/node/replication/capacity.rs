@@ -199,10 +199,10 @@ fn full_nodes(reports: &[(NodeName, ResourceReport)]) -> impl Iterator<Item = &N
     reports.iter().filter(|(_, report)| report.level == Level::Full).map(|(node, _)| node)
 }
 
-fn log_changes(former: &[Budget], present: &[Budget]) {
+fn log_changes(previous: &[Budget], present: &[Budget]) {
     for budget in present {
         let was =
-            former.iter().find(|it| it.resource == budget.resource).map_or(Level::Enough, |it| it.level);
+            previous.iter().find(|it| it.resource == budget.resource).map_or(Level::Enough, |it| it.level);
         let resource = budget.resource.name();
         let advice = budget.resource.advice();
         let room = ByteSize(budget.room);

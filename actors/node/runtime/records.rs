@@ -34,18 +34,18 @@ impl Runtime {
         })
     }
 
-    /// Replaces the record that has the id `former` with `next`. If `former` is `None`, there must be no record yet.
+    /// Replaces the record that has the id `previous` with `next`. If `previous` is `None`, there must be no record yet.
     /// Returns the version of the change.
     ///
     /// # Errors
     /// As [`Runtime::configure`].
     pub fn write_restore(
         &self,
-        former: Option<ConfigVersion>,
+        previous: Option<ConfigVersion>,
         next: Option<&Restore>,
         within: Duration,
     ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
-        let expected = former.map_or(ExpectedVersion::Nothing, ExpectedVersion::Version);
+        let expected = previous.map_or(ExpectedVersion::Nothing, ExpectedVersion::Version);
         let write =
             self.parts.configuration.write(Restore::key(), expected, next.map(Restore::value), within);
         Box::pin(async move { Ok(write.await?.version) })

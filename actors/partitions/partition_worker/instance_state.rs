@@ -133,12 +133,12 @@ impl PartitionWorker {
         let supervised = self.supervised.clone();
         let limit = self.start_limit(&state.failures);
         let tasks = self.new_tasks(state);
-        let former_tasks = std::mem::replace(&mut state.tasks, tasks.clone());
+        let previous_tasks = std::mem::replace(&mut state.tasks, tasks.clone());
 
         let start = Box::pin(async move {
             let group = info.partition().group;
             let hooks = pin!(async {
-                former_tasks.wait_for_aborted().await;
+                previous_tasks.wait_for_aborted().await;
                 let mut worker = match factory {
                     WorkerFactory::Unreplicated(starter) => starter(info).await?,
                     WorkerFactory::Replicated(_) => create(info, log.as_ref())?,

@@ -70,9 +70,9 @@ impl Router {
 
     /// Gives the partition a new epoch. The next primary gets the fencing token of a new snapshot, and starts its
     /// workers as it would after a crash.
-    fn renew_epoch(&self, slot: &WorkerSlot, former: Epoch) -> Reply {
+    fn renew_epoch(&self, slot: &WorkerSlot, previous: Epoch) -> Reply {
         let Fence { partition, epoch, .. } = slot.fence();
-        if epoch > former {
+        if epoch > previous {
             return Ok(Bytes::new());
         }
         if let Some(release) = self.shared.epoch_releaser.get() {

@@ -502,8 +502,8 @@ impl LockedLog<'_> {
     }
 
     /// Returns an epoch such that no primary between it and the current epoch has logged data.
-    pub(crate) fn former_epoch(&mut self) -> Result<Epoch, CallError> {
-        self.serving()?.former_epoch().ok_or(CallError::NotReady)
+    pub(crate) fn previous_epoch(&mut self) -> Result<Epoch, CallError> {
+        self.serving()?.previous_epoch().ok_or(CallError::NotReady)
     }
 
     /// Number of entries that no write quorum has.

@@ -176,9 +176,9 @@ impl Inner {
 
     /// Sets the group's mode, which determines when a replica with a disk acknowledges.
     pub(super) fn set_mode(&mut self, mode: Mode, out: &mut ReplicaActions) {
-        let former = std::mem::replace(&mut self.config.mode, mode);
-        if former != mode {
-            out.past_phases = Some(InMode { mode: former, value: std::mem::take(&mut self.phases) });
+        let previous = std::mem::replace(&mut self.config.mode, mode);
+        if previous != mode {
+            out.past_phases = Some(InMode { mode: previous, value: std::mem::take(&mut self.phases) });
         }
         if let Some(disk_state) = &mut self.disk_state {
             disk_state.set_acks(&mut self.role, acks_of(mode));

@@ -55,7 +55,7 @@ pub(crate) struct PrimaryState {
     /// The table at the end of the log. Set once the partition is open.
     rows: Option<LoggedRows>,
     /// No primary between this epoch and the present one has logged data. Set once the partition is open.
-    former_epoch: Option<Epoch>,
+    previous_epoch: Option<Epoch>,
     kinds: ReplicatedKinds,
     open_requests: OpenRequests,
     held_replies: HeldReplies,
@@ -153,7 +153,7 @@ impl PrimaryState {
             now: MonotonicTime::ZERO,
             sessions: None,
             rows: None,
-            former_epoch: None,
+            previous_epoch: None,
             kinds,
             open_requests: OpenRequests::new(limits),
             held_replies: HeldReplies::default(),
@@ -195,7 +195,7 @@ impl PrimaryState {
         let unapplied = unapplied.collect::<Vec<_>>();
         unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
         self.sessions = Some(sessions);
-        self.former_epoch = Some(last_epoch_with_data(replica_log));
+        self.previous_epoch = Some(last_epoch_with_data(replica_log));
         self.rows = Some(LoggedRows::begin(state, &unapplied));
         self.phase_progress = Some(PhaseProgress::at(self.logic.quorum_index()));
     }
@@ -348,8 +348,8 @@ impl PrimaryState {
         }
     }
 
-    pub(crate) const fn former_epoch(&self) -> Option<Epoch> {
-        self.former_epoch
+    pub(crate) const fn previous_epoch(&self) -> Option<Epoch> {
+        self.previous_epoch
     }
 
     /// Sequence of the last entry.

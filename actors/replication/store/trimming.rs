@@ -163,13 +163,13 @@ impl Disk {
         // Until that write has finished, a restart may find these states, so their files are released only now (T2).
         stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
 
-        let former = std::mem::replace(stored, next);
+        let previous = std::mem::replace(stored, next);
         let first = stored.first;
         if let Some(file) = file {
             self.journal.continue_in(stored, file).map_err(|error| self.journal.error(&error))?;
         }
 
-        if first == former.first && !former.is_migrating {
+        if first == previous.first && !previous.is_migrating {
             return Ok(());
         }
         // Files go only after the manifest has dropped them. Otherwise a start after a crash finds a gap (K1).

@@ -231,9 +231,9 @@ async fn a_monitor_learns_how_an_actor_ended_and_never_confuses_it_with_a_later_
     nodes[1].names().unhost(unknown.actor, Reason::Normal);
     until("it ended", || nodes[1].names().names_of(unknown.actor).is_empty()).await;
     assert!(matches!(nodes[0].names().monitor(&unknown).await, Reason::Crashed(_) | Reason::Normal));
-    let former = ActorAddress {
+    let previous = ActorAddress {
         node: tumen_core::NodeBoot { boot: tumen_core::ids::Boot(1), ..unknown.node.clone() },
         ..unknown
     };
-    assert_eq!(nodes[0].names().monitor(&former).await, Reason::NodeDown);
+    assert_eq!(nodes[0].names().monitor(&previous).await, Reason::NodeDown);
 }

@@ -465,12 +465,12 @@ async fn only_the_present_instance_stores_schedules() {
     let nodes = named_cluster(&world, 1).await;
     let names = nodes[0].names();
     let job = name("job");
-    let former = start(&nodes[0], "job", "", Restart::Permanent).await.unwrap().number;
+    let previous = start(&nodes[0], "job", "", Restart::Permanent).await.unwrap().number;
     let put = |number| names.put_schedules(&job, number, Bytes::from("{}"), WITHIN);
-    put(former).await.unwrap();
+    put(previous).await.unwrap();
     names.terminate(&job, WITHIN).await.unwrap();
     let present = start(&nodes[0], "job", "", Restart::Permanent).await.unwrap().number;
-    assert!(matches!(put(former).await, Err(NameFailure::Refused(Refused::NotFound(_)))));
+    assert!(matches!(put(previous).await, Err(NameFailure::Refused(Refused::NotFound(_)))));
     assert_eq!(names.select_meta(b"", 9), []);
     put(present).await.unwrap();
 }

@@ -68,19 +68,19 @@ fn is_even(set: &ShardSet) -> bool {
     all_run && by_node.values().all(|count| *count <= share_max)
 }
 
-async fn wait_for_replies(node: &Node, indexes: Vec<u32>, former_node: &str) -> Result<(), OrderError> {
-    let waits = indexes.into_iter().map(|index| wait_for_reply(node, index, former_node));
+async fn wait_for_replies(node: &Node, indexes: Vec<u32>, previous_node: &str) -> Result<(), OrderError> {
+    let waits = indexes.into_iter().map(|index| wait_for_reply(node, index, previous_node));
     task::join_all(waits).await.into_iter().collect()
 }
 
-async fn wait_for_reply(node: &Node, index: u32, former_node: &str) -> Result<(), OrderError> {
+async fn wait_for_reply(node: &Node, index: u32, previous_node: &str) -> Result<(), OrderError> {
     let begun = Instant::now();
     loop {
         match node.shard_at::<Echo>(SET, index).call(Say { text: String::new() }).await {
-            Ok(reply) if reply.node != former_node => return Ok(()),
+            Ok(reply) if reply.node != previous_node => return Ok(()),
             _ if begun.elapsed() < WITHIN => tokio::time::sleep(RETRY_AFTER).await,
             Ok(_) => {
-                return Err(OrderError::Failed(format!("shard {index} still replies from {former_node}")));
+                return Err(OrderError::Failed(format!("shard {index} still replies from {previous_node}")));
             }
             Err(err) => return Err(err.into()),
         }

@@ -203,11 +203,11 @@ impl Client {
         Ok((affected.len() as u64, millis(begun.elapsed())))
     }
 
-    async fn wait_for_reply_elsewhere(&self, number: u64, former_node: &str) -> Result<(), OrderError> {
+    async fn wait_for_reply_elsewhere(&self, number: u64, previous_node: &str) -> Result<(), OrderError> {
         let begun = Instant::now();
         loop {
             match self.call_child(number).await {
-                Ok(node) if node != former_node => return Ok(()),
+                Ok(node) if node != previous_node => return Ok(()),
                 Ok(_) | Err(_) if begun.elapsed() < WITHIN => tokio::time::sleep(POLL_EVERY).await,
                 Ok(_) => {
                     return Err(OrderError::Failed(format!(

@@ -48,8 +48,8 @@ impl Configuration {
         let mut next = self.clone();
         for (key, entry) in &piece.entries {
             next.size += cost(key, &entry.value);
-            if let Some(former) = next.entries.insert(key.clone(), entry.clone()) {
-                next.size = next.size.saturating_sub(cost(key, &former.value));
+            if let Some(previous) = next.entries.insert(key.clone(), entry.clone()) {
+                next.size = next.size.saturating_sub(cost(key, &previous.value));
             }
         }
         next.version = next.version.max(piece.version);

@@ -127,9 +127,9 @@ struct Streak {
 impl Outcomes {
     /// Completes a round. A receiver without a tally is forgotten.
     pub fn handle_round(&mut self, tallies: Vec<(Receiver, Tally)>) -> Verdict {
-        let mut former = std::mem::take(&mut self.rounds);
+        let mut previous = std::mem::take(&mut self.rounds);
         for (receiver, tally) in tallies {
-            let mut rounds = former.remove(&receiver).unwrap_or_default();
+            let mut rounds = previous.remove(&receiver).unwrap_or_default();
             rounds.truncate(KEPT_ROUNDS - 1);
             rounds.push_front(tally);
             self.rounds.insert(receiver, rounds);

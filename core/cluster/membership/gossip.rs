@@ -161,7 +161,7 @@ impl Membership {
     /// Creates the membership of a node that knows no other node yet. Its view contains the node itself.
     ///
     /// If the same boot creates another membership later, that one is newer, so `now` must not go back. The new membership
-    /// takes over the nodes that were alive in `former`, the last view of the one before it, until they report otherwise or
+    /// takes over the nodes that were alive in `previous`, the last view of the one before it, until they report otherwise or
     /// stay silent. Nodes that an operator removed stay removed.
     ///
     /// # Errors
@@ -169,7 +169,7 @@ impl Membership {
     pub fn new(
         config: Config,
         info: NodeInfo,
-        former: Option<&View>,
+        previous: Option<&View>,
         seed: u64,
         now: MonotonicTime,
     ) -> Result<(Self, Vec<Action>), ConfigError> {
@@ -208,8 +208,8 @@ impl Membership {
 
         membership.digest.hash = membership.swim.identity().hash();
         membership.schedule_sync(now);
-        if let Some(former) = former {
-            membership.take_over(now, former);
+        if let Some(previous) = previous {
+            membership.take_over(now, previous);
         }
 
         let actions = membership.take_actions(now);

@@ -63,8 +63,8 @@ impl ClusterSummary {
 /// Returns the generation of a side that bootstraps its own cluster. It is later than the side's previous generation
 /// and differs from every other side's, so that a receiver recognises messages with a fencing token of another side.
 /// The upper 32 bits are a counter, and the lower 32 bits come from the side's random id.
-pub const fn next_generation(former: Generation, id: ClusterId) -> Generation {
-    let count = (former.0 >> 32) + 1;
+pub const fn next_generation(previous: Generation, id: ClusterId) -> Generation {
+    let count = (previous.0 >> 32) + 1;
     let random_bits = id.0 & 0xFFFF_FFFF;
     Generation((count << 32) | random_bits)
 }

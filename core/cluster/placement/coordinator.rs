@@ -235,14 +235,14 @@ impl Coordinator {
 
     /// Sets the stage of the format switch in which a new side of a split cluster starts, if this node bootstraps that
     /// side.
-    pub const fn set_former_stage(&mut self, stage: SwitchStage) {
-        self.format_switch.set_former_stage(stage);
+    pub const fn set_previous_stage(&mut self, stage: SwitchStage) {
+        self.format_switch.set_previous_stage(stage);
     }
 
     /// Sets the lease setting that this node announces to its peers. It applies where no snapshot records a setting:
     /// after a leader with an older version, and on a new side of a split cluster.
     pub fn set_known_lease(&mut self, known: lease::Setting) {
-        self.lease_change.set_former(known);
+        self.lease_change.set_previous(known);
         if let Some(snapshot) = &self.control.snapshot {
             self.grantor.adopt(known.under(snapshot));
         }
@@ -285,9 +285,9 @@ impl Coordinator {
             self.grantor.handle_alive(&info.id);
         }
         self.known_nodes.handle_connected(info);
-        if let Some(former) = replaced {
+        if let Some(previous) = replaced {
             mark!("coordinator: a newer boot at the same address proves a death");
-            self.mark_dead(&former);
+            self.mark_dead(&previous);
         }
         self.decide(now)
     }

@@ -228,10 +228,10 @@ impl Draft {
                     let copies: Vec<u32> = row.iter().filter_map(|name| index.get(name).copied()).collect();
                     let first = copies.first().map(|at| &self.members[*at as usize]);
                     let next_primary = first.filter(|member| member.status.may_serve()).map(Member::id);
-                    let former_primary = previous.primary(old).map(Member::id);
+                    let previous_primary = previous.primary(old).map(Member::id);
 
                     let primary_changed =
-                        next_primary != former_primary || self.renewed_groups.contains(&group.id);
+                        next_primary != previous_primary || self.renewed_groups.contains(&group.id);
                     let gets_new_epoch =
                         next_primary.is_some() && (primary_changed || released.contains(&partition));
                     let Record { epoch, revision, members, high } =

@@ -414,11 +414,11 @@ impl Snapshot {
 
         for (partition, new) in self.partitions() {
             let Some(old) = previous.assignment(partition) else { continue };
-            let former_primary = previous.primary(old).map(Member::id);
+            let previous_primary = previous.primary(old).map(Member::id);
             let next_primary = self.primary(new).map(Member::id);
             // A partition without a primary keeps its epoch, and its next primary gets the next one. This holds even if that
             // is the boot that served before, because it has stopped in the meantime.
-            let wanted = if next_primary.is_some() && next_primary != former_primary {
+            let wanted = if next_primary.is_some() && next_primary != previous_primary {
                 old.epoch.next()
             } else {
                 old.epoch

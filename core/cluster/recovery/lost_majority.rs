@@ -208,27 +208,27 @@ fn kept_share(record: &Record, held: &HeldReplica, waits_for_replicas: bool) -> 
 
 impl ControlState {
     /// Returns the state with which the next generation begins. `survivor` is its only member, and only its replicas are in
-    /// sync. `former_snapshot` is the newest one that it knows, which may be newer than the one that it committed itself.
+    /// sync. `previous_snapshot` is the newest one that it knows, which may be newer than the one that it committed itself.
     ///
     /// `random` is a number that distinguishes this recovery from another one, in case an operator recovers from two
     /// nodes.
     #[must_use]
     pub fn recovered(
         &self,
-        former_snapshot: &Snapshot,
+        previous_snapshot: &Snapshot,
         survivor: &NodeInfo,
         held: &[HeldReplica],
         term: Term,
         random: u64,
         now: UnixMillis,
     ) -> Self {
-        let generation = sides::next_generation(former_snapshot.generation, ClusterId(random));
+        let generation = sides::next_generation(previous_snapshot.generation, ClusterId(random));
         let replicas: SortedMap<PartitionId, &ReplicaId> =
             held.iter().map(|held| (held.partition, &held.replica)).collect();
-        let assignment = |partition: PartitionId, former: &Assignment| {
+        let assignment = |partition: PartitionId, previous: &Assignment| {
             let replica = replicas.get(&partition).map(|replica| (*replica).clone());
             Assignment {
-                epoch: Epoch(former.epoch.0 + LEAP),
+                epoch: Epoch(previous.epoch.0 + LEAP),
                 revision: Revision::ZERO,
                 copies: if survivor.weight > 0 { vec![0] } else { Vec::new() },
                 high: u32::from(replica.is_some()),
@@ -238,40 +238,40 @@ impl ControlState {
         let group = |group: &GroupPlan| {
             let assignments = (0..).zip(&group.assignments);
             let assignments = assignments
-                .map(|(index, former)| assignment(PartitionId { group: group.id, index }, former))
+                .map(|(index, previous)| assignment(PartitionId { group: group.id, index }, previous))
                 .collect();
             GroupPlan { id: group.id, spec: group.spec.clone(), assignments }
         };
 
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
-        former_snapshot.switch_stage().record_in(&mut members);
-        Requirement::record_in(&Requirement::recorded_in(former_snapshot), &mut members);
-        if let Some(lease) = lease::Setting::recorded_in(former_snapshot) {
+        previous_snapshot.switch_stage().record_in(&mut members);
+        Requirement::record_in(&Requirement::recorded_in(previous_snapshot), &mut members);
+        if let Some(lease) = lease::Setting::recorded_in(previous_snapshot) {
             lease.record_in(&mut members);
         }
         // Without disks no replica can be quarantined.
-        if !former_snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
-            losses_after_recovery(former_snapshot, held).record_in(&mut members);
+        if !previous_snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
+            losses_after_recovery(previous_snapshot, held).record_in(&mut members);
         }
 
         let snapshot = Snapshot {
             generation,
-            version: Version(former_snapshot.version.0 + LEAP),
+            version: Version(previous_snapshot.version.0 + LEAP),
             term,
             leader: survivor.name().clone(),
             members,
-            groups: former_snapshot.groups.iter().map(group).collect(),
-            computed_at: former_snapshot.next_time(now),
-            ..former_snapshot.clone()
+            groups: previous_snapshot.groups.iter().map(group).collect(),
+            computed_at: previous_snapshot.next_time(now),
+            ..previous_snapshot.clone()
         };
 
         let founded_at = self.founding.as_ref().map_or(UnixMillis(0), |founding| founding.founded_at);
         let founding = Founding {
-            id: former_snapshot.cluster,
-            name: former_snapshot.name.clone(),
+            id: previous_snapshot.cluster,
+            name: previous_snapshot.name.clone(),
             founded_at,
             generation,
-            groups: former_snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect(),
+            groups: previous_snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect(),
         };
         Self {
             founding: Some(founding),
@@ -297,10 +297,10 @@ pub fn predecessor_of(next: Lineage, known: &Snapshot) -> Snapshot {
 
 /// Records where the survivor's logs end. Later entries in the data that other nodes quarantine are then known to be
 /// lost.
-fn losses_after_recovery(former: &Snapshot, held: &[HeldReplica]) -> AcceptedLosses {
+fn losses_after_recovery(previous: &Snapshot, held: &[HeldReplica]) -> AcceptedLosses {
     let ends = held.iter().map(|held| (held.partition, held.last)).collect_map();
-    let mut losses = AcceptedLosses::recorded_in(former);
-    for (index, assignment) in (0..).zip(&former.users().assignments).take(LOSSES_MAX) {
+    let mut losses = AcceptedLosses::recorded_in(previous);
+    for (index, assignment) in (0..).zip(&previous.users().assignments).take(LOSSES_MAX) {
         let partition = PartitionId::user(index);
         let kept = ends.get(&partition).copied().unwrap_or_default();
         losses.add(partition, kept, Epoch(assignment.epoch.0 + LEAP));

@@ -57,13 +57,13 @@ impl KnownStores {
 
     /// Records the progress that a node reports for one of its stores. Returns whether anything is new.
     pub fn record(&mut self, from: &NodeBoot, mark: StoreMark) -> bool {
-        let former = self.stores.get(&mark.store_id);
-        if former.is_some_and(|it| it.mark > mark || (it.mark == mark && it.node.is_some())) {
+        let previous = self.stores.get(&mark.store_id);
+        if previous.is_some_and(|it| it.mark > mark || (it.mark == mark && it.node.is_some())) {
             return false;
         }
 
         // A node that keeps returning with a new empty disk must not displace the needed stores.
-        if former.is_none() {
+        if previous.is_none() {
             for (_, known) in self.stores.iter_mut().filter(|(_, known)| known.mark.boot < from.boot) {
                 known.node.take_if(|node| *node == from.node);
             }

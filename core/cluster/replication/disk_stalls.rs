@@ -67,8 +67,8 @@ impl DiskWatch {
         }
         if self.waits_for(HUNG_AFTER) {
             if self.stall != Some(Stall::Hung) {
-                let former = if self.working_for < FORGOTTEN_AFTER { self.recovery } else { 0 };
-                self.recovery = (2 * former).clamp(RECOVERY_MIN, RECOVERY_MAX);
+                let previous = if self.working_for < FORGOTTEN_AFTER { self.recovery } else { 0 };
+                self.recovery = (2 * previous).clamp(RECOVERY_MIN, RECOVERY_MAX);
             }
             self.stall = Some(Stall::Hung);
             self.working_for = 0;

@@ -36,12 +36,12 @@ impl Delays {
         }
 
         let passage = Passage { sent_at, read_at: now };
-        let [present, former] =
+        let [present, previous] =
             self.quickest.map(|quickest| quickest.map_or(Duration::ZERO, |it| passage.excess_over(it)));
         if present.is_zero() {
             self.quickest[0] = Some(passage);
         }
-        present.max(former)
+        present.max(previous)
     }
 }
 

@@ -68,10 +68,10 @@ impl ConnectionProgress {
 
         // The report at the limit may come just before TCP's last retransmission, so the next report decides.
         let limit = stall_limit(silent_after) + self.report_every / 2;
-        let mut former = std::mem::take(&mut self.stalls);
+        let mut previous = std::mem::take(&mut self.stalls);
         let mut dead = Vec::new();
         for sample in samples.iter().filter(|sample| sample.is_waiting()) {
-            let continued = former.remove(&sample.connection).filter(|stall| stall.read == sample.read);
+            let continued = previous.remove(&sample.connection).filter(|stall| stall.read == sample.read);
             let stall = continued.unwrap_or(Stall { since: now, read: sample.read });
             self.stalls.insert(sample.connection, stall);
             if now.since(stall.since) > limit {

@@ -199,12 +199,12 @@ impl KeptData {
         let replaced = places.all_replaced_by(&tree, &self.touched, &changed_state)?;
         let mut carrier = Carrier::default();
         for (key, value) in replaced.iter().filter(|(key, _)| places.holds_kept(*key)) {
-            let [former] = &places.values[key][..] else {
+            let [previous] = &places.values[key][..] else {
                 return Err(Error::new(
                     "it may replace one of several values with data that this version doesn't know",
                 ));
             };
-            carrier.carry(former, value);
+            carrier.carry(previous, value);
         }
         carrier.finish()?;
 
@@ -223,8 +223,8 @@ impl KeptData {
             self.touched.extend(Keys::all_paths_in(&tree));
         }
         for (key, value) in replaced {
-            if let Some([former]) = places.values.get_mut(&key).map(Vec::as_mut_slice) {
-                *former = value;
+            if let Some([previous]) = places.values.get_mut(&key).map(Vec::as_mut_slice) {
+                *previous = value;
             }
         }
         Ok(completed)

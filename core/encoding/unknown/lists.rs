@@ -195,16 +195,16 @@ pub(super) fn count_equal_parts(one: &Value, other: &Value) -> usize {
     parts(one).iter().zip(parts(other)).filter(|(one, other)| one.hash == other.hash).count()
 }
 
-/// True if `new`, at the position of `former`, is the same element after a change.
-fn is_edited(former: &Value, new: &Value) -> bool {
-    former.is_like(new)
-        && (label(former) == label(new)
-            || id(former).is_none() && 2 * count_equal_parts(former, new) > parts(former).len())
+/// True if `new`, at the position of `previous`, is the same element after a change.
+fn is_edited(previous: &Value, new: &Value) -> bool {
+    previous.is_like(new)
+        && (label(previous) == label(new)
+            || id(previous).is_none() && 2 * count_equal_parts(previous, new) > parts(previous).len())
 }
 
-/// True if `new` is certainly not `former` after a change.
-fn is_another(former: &Value, new: &Value) -> bool {
-    !former.is_like(new)
-        || label(former) != label(new)
-            && (id(former).is_some() || parts(former).len() > 1 && count_equal_parts(former, new) == 0)
+/// True if `new` is certainly not `previous` after a change.
+fn is_another(previous: &Value, new: &Value) -> bool {
+    !previous.is_like(new)
+        || label(previous) != label(new)
+            && (id(previous).is_some() || parts(previous).len() > 1 && count_equal_parts(previous, new) == 0)
 }

@@ -214,19 +214,19 @@ impl Origins {
 
 impl Origin {
     fn may_have_become(&self, new: &Value, site: Site) -> bool {
-        let former = &*self.value;
-        if !have_one_type(former, new) {
+        let previous = &*self.value;
+        if !have_one_type(previous, new) {
             return false;
         }
-        let equal = count_equal_parts(former, new);
-        let count = parts(former).len();
+        let equal = count_equal_parts(previous, new);
+        let count = parts(previous).len();
         // A list of limited length drops one item for each new one.
         let is_same_list =
             site.container == self.site.container && matches!(site.container, Container::List(_));
-        match id(former) {
-            Some(former) => id(new) == Some(former) || !is_same_list && count > 1 && equal + 1 == count,
+        match id(previous) {
+            Some(previous) => id(new) == Some(previous) || !is_same_list && count > 1 && equal + 1 == count,
             None if site == self.site => 2 * equal >= count,
-            None => !is_same_list || label(former) == label(new) && 2 * equal >= count,
+            None => !is_same_list || label(previous) == label(new) && 2 * equal >= count,
         }
     }
 }

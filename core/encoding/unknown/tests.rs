@@ -130,9 +130,9 @@ fn unknown_fields_follow_the_elements_of_a_list() {
 fn a_value_takes_its_unknown_data_to_another_place() {
     let stored = (vec![item("tea", 1, "a")], Vec::new(), refunded(5), None);
     type Old = (Vec<OldItem>, Vec<OldItem>, OldStatus, Option<OldStatus>);
-    let moved = changed_by(&stored, |(cart, ordered, status, former): &mut Old| {
+    let moved = changed_by(&stored, |(cart, ordered, status, previous): &mut Old| {
         ordered.append(cart);
-        *former = Some(std::mem::replace(status, OldStatus::Open));
+        *previous = Some(std::mem::replace(status, OldStatus::Open));
     });
     assert_eq!(moved.unwrap(), (Vec::new(), vec![item("tea", 1, "a")], Status::Open, Some(refunded(5))));
 }

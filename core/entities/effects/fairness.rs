@@ -120,25 +120,25 @@ impl Turns {
     }
 
     /// An effect's length has changed.
-    pub(super) fn resize(&mut self, entity: &str, former: usize, len: usize) {
+    pub(super) fn resize(&mut self, entity: &str, previous: usize, len: usize) {
         let Some(share) = self.shares.get_mut(entity) else { return };
-        share.len = share.len + len - former;
-        self.len = self.len + len - former;
+        share.len = share.len + len - previous;
+        self.len = self.len + len - previous;
     }
 
     pub(super) fn set(&mut self, entity: &Arc<str>, number: Number, demand: Demand) {
         let Some(share) = self.shares.get_mut(entity) else { return };
         self.last_ticket += 1;
         let ticket = self.last_ticket;
-        let former_ticket = share.ticket;
+        let previous_ticket = share.ticket;
         // An entity keeps its place until it has had its turn.
         if share.ready.is_empty() || demand == Demand::Running {
             share.ticket = ticket;
         }
 
         share.running.remove(&number);
-        if let Some(Some(former)) = share.all.insert(number, (demand == Demand::Ready).then_some(ticket)) {
-            share.ready.remove(&former);
+        if let Some(Some(previous)) = share.all.insert(number, (demand == Demand::Ready).then_some(ticket)) {
+            share.ready.remove(&previous);
         }
         if demand == Demand::Ready {
             share.ready.insert(ticket, number);
@@ -148,7 +148,7 @@ impl Turns {
 
         if let Some(tenant) = &share.tenant {
             for line in self.lines.iter_mut().filter_map(|lines| lines.by_tenant.get_mut(tenant)) {
-                line.remove(&former_ticket);
+                line.remove(&previous_ticket);
             }
         }
         if share.ready.is_empty() {

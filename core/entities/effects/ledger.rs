@@ -182,11 +182,11 @@ impl Ledger {
             count += 1;
             effect.drops_result = cancellation.drops_results;
             // It replaces an earlier one, so repeated cancellations don't pile up.
-            let former = effect.cancelled_by.replace(by);
-            if former.is_none() && effect.is_running() {
+            let previous = effect.cancelled_by.replace(by);
+            if previous.is_none() && effect.is_running() {
                 self.cancelled_attempts.push(number);
             }
-            self.release(former);
+            self.release(previous);
             self.resume(number);
         }
 

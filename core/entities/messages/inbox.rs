@@ -169,8 +169,8 @@ impl Inboxes {
         failure.lacks_room = lacks_room;
 
         let until = now + own_pause(failure.count).unwrap_or_else(|| PAUSE.after(failure.count));
-        if let Some(former) = paused_until.replace(until) {
-            self.pauses.remove(&(former, Arc::clone(&inbox.id), Some(sender.clone())));
+        if let Some(previous) = paused_until.replace(until) {
+            self.pauses.remove(&(previous, Arc::clone(&inbox.id), Some(sender.clone())));
         }
         self.pauses.insert((until, Arc::clone(&inbox.id), Some(sender.clone())));
         inbox.step_aside();

@@ -53,11 +53,11 @@ pub struct Sent {
 }
 
 impl Tally {
-    /// The tally after `new` messages, before which the sender has counted `preceding` ones. `former` is `None` if the
+    /// The tally after `new` messages, before which the sender has counted `preceding` ones. `previous` is `None` if the
     /// messages so far were not counted.
-    pub fn after_batch(former: Option<Self>, preceding: u64, new: u64) -> Self {
+    pub fn after_batch(previous: Option<Self>, preceding: u64, new: u64) -> Self {
         let sent = Sent { confirmed: preceding, covered: 0 };
-        let gap = former.map(|former| sent.gap_between(former, former)).unwrap_or_default();
+        let gap = previous.map(|previous| sent.gap_between(previous, previous)).unwrap_or_default();
         Self { count: preceding.saturating_add(new), gap }
     }
 }

@@ -230,9 +230,9 @@ proptest! {
                 }
                 Event::Completes { .. } | Event::Returned { .. } => {}
             }
-            let former_in_flight = in_flight.iter().filter(|(pass, _)| pass.instance != holder).count();
+            let previous_in_flight = in_flight.iter().filter(|(pass, _)| pass.instance != holder).count();
             // Messages to a previous holder are not carried out any longer and finally come back.
-            if former_in_flight > 3 {
+            if previous_in_flight > 3 {
                 let at = in_flight.iter().position(|(pass, _)| pass.instance != holder).expect("there are");
                 let (pass, item) = in_flight.remove(at);
                 if queue.requeue(pass, message(item)).is_err() {

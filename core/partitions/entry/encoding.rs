@@ -223,17 +223,17 @@ fn read_expiry(from: &mut Bytes) -> Result<Expiry, DecodeError> {
 
 fn put_changes(into: &mut BytesMut, changes: &Changes) {
     put_number(into, changes.as_slice().len() as u64);
-    let mut former = None;
+    let mut previous = None;
     for Change { kind, encoding, payload } in changes {
         let named = if *encoding == Encoding::Named { NAMED } else { 0 };
         match kind {
             KindId::Index(index) => put_number(into, u64::from(index.0) | named),
             KindId::Name(name) => {
                 put_number(into, BY_NAME | named);
-                put_bytes(into, if former == Some(kind) { &[] } else { name.as_str().as_bytes() });
+                put_bytes(into, if previous == Some(kind) { &[] } else { name.as_str().as_bytes() });
             }
         }
-        former = Some(kind);
+        previous = Some(kind);
         put_payload(into, payload);
     }
 }
@@ -276,9 +276,9 @@ fn read_kind_name(from: &mut Bytes, before: Option<&Change>) -> Result<KindId, D
     let name = read_bytes(from)?;
     let name = std::str::from_utf8(&name).map_err(|_| DecodeError::Text)?;
     let kind = match before.map(|change| &change.kind) {
-        Some(KindId::Name(former)) if name.is_empty() => Some(former.clone()),
+        Some(KindId::Name(previous)) if name.is_empty() => Some(previous.clone()),
         // Each entry has exactly one encoding.
-        Some(KindId::Name(former)) if name == former.as_str() => None,
+        Some(KindId::Name(previous)) if name == previous.as_str() => None,
         _ => Kind::new(name).ok(),
     };
     kind.map(KindId::Name).ok_or(DecodeError::Bounds { what: "kind" })

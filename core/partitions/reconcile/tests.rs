@@ -176,12 +176,12 @@ impl Scenario {
         let old = self.snapshots[at].version <= self.reconciler.version();
         let actions = self.reconciler.handle_snapshot(&self.snapshots[at]);
         assert!(actions.is_empty() || !old, "by an old plan: {actions:?}");
-        let former = &self.snapshots[self.newest_received];
+        let previous = &self.snapshots[self.newest_received];
         for action in &actions {
             let (Action::Stop { partition, .. } | Action::Start { partition, .. }) = action else {
                 panic!("a plan asks for no release: {action:?}");
             };
-            let was = former.primary_of(*partition);
+            let was = previous.primary_of(*partition);
             let is = self.snapshots[at].primary_of(*partition);
             assert_ne!(was, is, "{action:?}, and nothing changed");
         }

@@ -27,7 +27,7 @@ use writes::PendingWrites;
 pub use writes::{DiskWrite, WriteNumber};
 
 /// Maximum number of previous store ids that a replica remembers.
-const FORMER_MAX: usize = 16;
+const PREVIOUS_STORE_IDS_MAX: usize = 16;
 
 /// Maximum size of the entries before the newest state snapshot that a replica keeps for others, in bytes.
 const KEEP_LEN_MAX: usize = 4 << 20;
@@ -130,7 +130,7 @@ impl<E: Payload> ReplicaLog<E> {
         if !is_complete && acks != AckPolicy::AfterDisk {
             mark!("replica: a restart may have lost entries, and changes the store id");
             former_store_ids.push(std::mem::replace(&mut id.life, new_store_id));
-            let surplus = former_store_ids.len().saturating_sub(FORMER_MAX);
+            let surplus = former_store_ids.len().saturating_sub(PREVIOUS_STORE_IDS_MAX);
             former_store_ids.drain(..surplus);
         }
 

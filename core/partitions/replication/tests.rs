@@ -69,12 +69,12 @@ fn nominated(config: Config, own: ReplicaLog<Bytes>, record: Record) -> Checked 
     Checked(Primary::new(NOW, config, fence, own, record, wanted, Vec::new()).0)
 }
 
-fn sealed(by: ReplicaId, former: &[u64], epoch: u64, last: LogPosition) -> Reply<Bytes> {
-    let former = former.iter().map(|store_id| StoreId(*store_id)).collect();
+fn sealed(by: ReplicaId, previous: &[u64], epoch: u64, last: LogPosition) -> Reply<Bytes> {
+    let previous = previous.iter().map(|store_id| StoreId(*store_id)).collect();
     Reply::Sealed {
         fence: fence(epoch),
         replica: by,
-        former_store_ids: former,
+        former_store_ids: previous,
         last,
         commit_position: LogPosition::ZERO,
     }

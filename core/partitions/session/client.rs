@@ -130,7 +130,7 @@ pub struct SessionClient {
     /// The sent requests, in ticket order. Within a session, that is also the order of their numbers.
     sent: VecDeque<SentRequest>,
     /// Number of requests at the beginning of `sent` that belong to previous sessions.
-    former_len: usize,
+    previous_len: usize,
 }
 
 impl SessionClient {
@@ -144,7 +144,7 @@ impl SessionClient {
             open: None,
             waiting: VecDeque::new(),
             sent: VecDeque::new(),
-            former_len: 0,
+            previous_len: 0,
         }
     }
 
@@ -231,7 +231,7 @@ impl SessionClient {
     /// True if a reply to this request would produce no actions, so that the current time isn't needed to handle it.
     #[inline]
     pub fn ends_quietly(&self, ticket: RequestTicket) -> bool {
-        self.waiting.is_empty() && (self.former_len == 0 || self.sent[self.former_len - 1].ticket < ticket)
+        self.waiting.is_empty() && (self.previous_len == 0 || self.sent[self.previous_len - 1].ticket < ticket)
     }
 
     /// The deadline of a request has passed. The caller receives an error.
@@ -345,7 +345,7 @@ impl SessionClient {
         actions.extend(self.end_if_stale(now));
         if self.is_held_back() && !self.waiting.is_empty() {
             self.open = None;
-            self.former_len = self.sent.len();
+            self.previous_len = self.sent.len();
         }
         while let Some(ticket) = self.waiting.front().copied() {
             if self.open.is_none() {
@@ -385,15 +385,15 @@ impl SessionClient {
     /// returned action closes that session.
     fn take_sent(&mut self, at: usize, len: usize) -> Option<(SentRequest, Option<Action>)> {
         let sent = if at == 0 { self.sent.pop_front() } else { self.sent.remove(at) }?;
-        if at < self.former_len {
-            self.former_len -= 1;
-            let is_used = self.sent.iter().take(self.former_len).any(|other| other.session == sent.session);
+        if at < self.previous_len {
+            self.previous_len -= 1;
+            let is_used = self.sent.iter().take(self.previous_len).any(|other| other.session == sent.session);
             return Some((sent, (!is_used).then_some(Action::End { session: sent.session })));
         }
         // The fixed part of the weight makes half a window of short replies reach the limit too.
         let weight = len + 2 * self.held_back_max() / self.limits.window.max(1) as usize;
         match &mut self.open {
-            Some(open) if at == self.former_len => open.held_back -= sent.held_back,
+            Some(open) if at == self.previous_len => open.held_back -= sent.held_back,
             Some(open) => {
                 open.held_back += weight;
                 self.sent[at - 1].held_back += weight + sent.held_back;
@@ -423,7 +423,7 @@ impl SessionClient {
     /// Lowest number that the client still waits for, or the next number if it waits for none.
     fn lowest(&self) -> u64 {
         let next = self.open.map_or(1, |open| open.next_number);
-        self.sent.get(self.former_len).map_or(next, |lowest| lowest.number)
+        self.sent.get(self.previous_len).map_or(next, |lowest| lowest.number)
     }
 
     /// True if the session may soon expire on the primary. No new requests are sent in it.
@@ -432,7 +432,7 @@ impl SessionClient {
     }
 
     fn end_if_stale(&mut self, now: MonotonicTime) -> Option<Action> {
-        let leave = self.is_stale(now) && self.sent.len() == self.former_len && !self.waiting.is_empty();
+        let leave = self.is_stale(now) && self.sent.len() == self.previous_len && !self.waiting.is_empty();
         if !leave {
             return None;
         }
@@ -454,7 +454,7 @@ impl SessionClient {
             let maybe_applied = sent.maybe_applied || sent.is_in_flight;
             Action::Fail { ticket, failure: CallError::Timeout { maybe_applied } }
         };
-        self.former_len -= self.sent.iter().take(self.former_len).filter(|sent| fails(sent)).count();
+        self.previous_len -= self.sent.iter().take(self.previous_len).filter(|sent| fails(sent)).count();
         let actions = self.sent.iter().copied().filter(&fails).map(fail).collect();
         self.sent.retain(|sent| !fails(sent));
         actions

@@ -189,15 +189,15 @@ fn with_manual_rebalance_a_lost_primary_is_still_replaced() {
         assert_eq!(world.snapshot().member("node-2").unwrap().status, Status::Lost);
         assert_eq!(world.served().len(), 16);
         for (partition, (primary, epoch, copies)) in placements(&world) {
-            let (former, old, held) = &before[&partition];
-            if *former == victim {
+            let (previous, old, held) = &before[&partition];
+            if *previous == victim {
                 assert!(held.contains(&primary.node), "{partition} goes to a node with a replica");
                 assert_eq!(epoch, old.next());
             } else {
-                assert_eq!((&primary, epoch, &copies), (former, *old, held));
+                assert_eq!((&primary, epoch, &copies), (previous, *old, held));
             }
         }
-        assert!(before.values().any(|(former, ..)| *former == victim));
+        assert!(before.values().any(|(previous, ..)| *previous == victim));
     }
 }
 

@@ -257,8 +257,8 @@ impl World {
             }
 
             // The floor is lost with the record.
-            let (former, fence) = std::mem::replace(&mut self.served, (ours, own.time));
-            if former != ours && own.time <= fence && self.scenario != Scenario::Deletion {
+            let (previous, fence) = std::mem::replace(&mut self.served, (ours, own.time));
+            if previous != ours && own.time <= fence && self.scenario != Scenario::Deletion {
                 return Err(Violation::FenceFell);
             }
         }

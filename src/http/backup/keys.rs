@@ -53,11 +53,11 @@ impl KeyRecord {
 
     /// Returns the key, and the indexes of its partitions in this cluster. `None`: the record is damaged.
     fn place(self, spec: &GroupSpec) -> Option<(CopiedKey, std::ops::Range<u32>)> {
-        let former: Partitioner = self.partitioner.parse().ok()?;
-        if self.partition >= self.partitions || former.validate(self.partitions).is_err() {
+        let previous: Partitioner = self.partitioner.parse().ok()?;
+        if self.partition >= self.partitions || previous.validate(self.partitions).is_err() {
             return None;
         }
-        let indexes = former.overlap(self.partition, self.partitions, &spec.partitioner, spec.partitions);
+        let indexes = previous.overlap(self.partition, self.partitions, &spec.partitioner, spec.partitions);
         Some((self.into_key()?, indexes))
     }
 

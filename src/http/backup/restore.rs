@@ -90,37 +90,37 @@ pub(crate) async fn begin(
         return Err(crate::error::Error::Lost(lost.name).into());
     }
 
-    let former = app.node.restores().restore();
-    let overwrite = match &former {
+    let previous = app.node.restores().restore();
+    let overwrite = match &previous {
         // It has only what its builders have declared.
-        Some(former) if former.is_awaited() => true,
+        Some(previous) if previous.is_awaited() => true,
         // The application may have changed the data since, so no record is written again.
-        Some(former) if former.is_of(&backup) && former.stage == Stage::Children => {
+        Some(previous) if previous.is_of(&backup) && previous.stage == Stage::Children => {
             return commit(
                 &app,
-                Some(former.id),
-                Restore { overwrite: overwrite || former.overwrite, ..former.clone() },
+                Some(previous.id),
+                Restore { overwrite: overwrite || previous.overwrite, ..previous.clone() },
             )
             .await;
         }
-        Some(former) if former.is_of(&backup) => overwrite || former.overwrite,
-        Some(former) if !overwrite => {
+        Some(previous) if previous.is_of(&backup) => overwrite || previous.overwrite,
+        Some(previous) if !overwrite => {
             let message = format!(
                 "the restore of another backup, {}, is unfinished; continue it, end it with `tumen restore --abandon`, or write this backup over its data with --overwrite",
-                former.source
+                previous.source
             );
             return Err(ErrorResponse::new(StatusCode::CONFLICT, "restoring", message));
         }
         Some(_) | None => overwrite,
     };
 
-    if is_foreign(&app, &backup, overwrite)? || former.as_ref().is_some_and(Restore::is_awaited) {
+    if is_foreign(&app, &backup, overwrite)? || previous.as_ref().is_some_and(Restore::is_awaited) {
         app.node.restores().raise_number_floor().await?;
     }
 
     let source = source.unwrap_or_else(|| backup.clone());
     let next = Restore { id: ConfigVersion::ZERO, stage: Stage::Data, overwrite, backup, source };
-    commit(&app, former.map(|former| former.id), next).await
+    commit(&app, previous.map(|previous| previous.id), next).await
 }
 
 /// Returns whether a backup comes from another cluster. Its name begins with its cluster's id, as in `5f0c3a9e1b7d2c44@…`.
@@ -218,10 +218,10 @@ fn check_members(app: &AppState) -> Result<(), ErrorResponse> {
 /// Commits the next record, and waits until all primaries follow it.
 async fn commit(
     app: &AppState,
-    former: Option<ConfigVersion>,
+    previous: Option<ConfigVersion>,
     next: Restore,
 ) -> Result<Json<UnfinishedRestore>, ErrorResponse> {
-    let restore = app.node.restores().write_restore(former, next).await?;
+    let restore = app.node.restores().write_restore(previous, next).await?;
     let confirmed = app.node.restores().confirm_everywhere(restore.id).await;
     confirmed.map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(Json(shape(restore)))

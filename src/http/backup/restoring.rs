@@ -128,15 +128,15 @@ fn renamed(node: &Node, name: &Name) -> Option<Name> {
 /// Gives the schedules or the saved state of such a singleton the key of its present name.
 fn follow_rename(node: &Node, record: &mut ValueRecord) {
     let Ok(key) = Name::new(&record.key.0) else { return };
-    if let Some(former) = Saved::decode(&key, &record.value.0)
-        && let Some(name) = renamed(node, &former.name)
+    if let Some(previous) = Saved::decode(&key, &record.value.0)
+        && let Some(name) = renamed(node, &previous.name)
     {
         record.key.0 = Bytes::copy_from_slice(saved::key_of(&name).as_bytes());
-        record.value.0 = Saved::brought(name, former.state).encode();
+        record.value.0 = Saved::brought(name, previous.state).encode();
     } else if schedules::is_key(&key) {
         let declared = node.names().table().declarations(directory_of(&key));
-        let former = declared.iter().find(|it| it.renamed_to.is_some() && schedules::key_of(&it.name) == key);
-        if let Some(name) = former.and_then(|former| renamed(node, &former.name)) {
+        let previous = declared.iter().find(|it| it.renamed_to.is_some() && schedules::key_of(&it.name) == key);
+        if let Some(name) = previous.and_then(|previous| renamed(node, &previous.name)) {
             record.key.0 = Bytes::copy_from_slice(schedules::key_of(&name).as_bytes());
         }
     }

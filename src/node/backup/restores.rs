@@ -42,16 +42,16 @@ impl Restores {
         self.partitions.runtime().lease_guard().restore_pause().restore()
     }
 
-    /// Commits the record of a restore in place of the one with the id `former`. Returns it with its new id.
+    /// Commits the record of a restore in place of the one with the id `previous`. Returns it with its new id.
     pub(crate) async fn write_restore(
         &self,
-        former: Option<ConfigVersion>,
+        previous: Option<ConfigVersion>,
         next: Restore,
     ) -> Result<Restore> {
         let id = self
             .partitions
             .runtime()
-            .write_restore(former, Some(&next), self.partitions.call_options().within)
+            .write_restore(previous, Some(&next), self.partitions.call_options().within)
             .await?;
         Ok(Restore { id, ..next })
     }

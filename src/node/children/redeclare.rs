@@ -36,7 +36,7 @@ const RETRIES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_se
 struct Change<'a> {
     node: &'a Node,
     subject: &'a DeclaredTarget,
-    former: Option<Version>,
+    previous: Option<Version>,
     /// True from when the declared version is in force until its failure is counted.
     is_tried: bool,
     failures: u32,
@@ -51,7 +51,7 @@ pub(crate) async fn follow(node: Node, subject: DeclaredTarget) {
     let mut change = Change {
         node: &node,
         subject: &subject,
-        former: None,
+        previous: None,
         is_tried: false,
         failures: 0,
         last_error: "see the nodes' logs".to_owned(),
@@ -69,8 +69,8 @@ pub(crate) async fn follow(node: Node, subject: DeclaredTarget) {
 impl Change<'_> {
     async fn review(&mut self) -> Result<()> {
         let Self { node, subject, .. } = *self;
-        if let Some(former) = subject.outdated(node) {
-            self.former = Some(former);
+        if let Some(previous) = subject.outdated(node) {
+            self.previous = Some(previous);
             if self.is_tried {
                 // The eldest has taken it back. Its pause holds if a rollback stops that node.
                 self.count_failure();
@@ -82,7 +82,7 @@ impl Change<'_> {
             subject.apply(node, &subject.declared).await?;
         }
 
-        let Some(former) = self.former.clone() else { return Ok(()) };
+        let Some(previous) = self.previous.clone() else { return Ok(()) };
         self.is_tried = subject.is_declared_in_force(node);
         let Some(failed) = subject.failed_starts(node, &subject.declared).await else {
             self.end_report();
@@ -95,8 +95,8 @@ impl Change<'_> {
 
         self.last_error = subject.last_error(node, first);
         tracing::debug!(name = %subject.name, failed = failed.len(), "new declaration does not start");
-        if self.is_eldest().await && subject.may_change(node) && subject.obstacle(node, &former).is_none() {
-            self.take_back(&former, failed.len()).await?;
+        if self.is_eldest().await && subject.may_change(node) && subject.obstacle(node, &previous).is_none() {
+            self.take_back(&previous, failed.len()).await?;
         }
         Ok(())
     }
@@ -124,14 +124,14 @@ impl Change<'_> {
     }
 
     /// Returns to the previous version, if fewer than `failed` of its children fail.
-    async fn take_back(&mut self, former: &Version, failed: usize) -> Result<()> {
+    async fn take_back(&mut self, previous: &Version, failed: usize) -> Result<()> {
         let Self { node, subject, .. } = *self;
         self.count_failure();
         self.report(&self.last_error.clone());
-        subject.apply(node, former).await?;
+        subject.apply(node, previous).await?;
 
-        let Some(failed_before) = subject.failed_starts(node, former).await else { return Ok(()) };
-        if failed_before.len() >= failed.min(former.wanted.max(1) as usize) {
+        let Some(failed_before) = subject.failed_starts(node, previous).await else { return Ok(()) };
+        if failed_before.len() >= failed.min(previous.wanted.max(1) as usize) {
             // Both versions fail, as in an outage of a database. The previous version must not be the one that runs
             // after the outage.
             tracing::warn!(name = %subject.name, "previous declaration fails too, applying the new one");
@@ -172,7 +172,7 @@ impl Change<'_> {
     }
 
     fn finish(&mut self) {
-        self.former = None;
+        self.previous = None;
         self.is_tried = false;
         self.failures = 0;
         self.end_report();

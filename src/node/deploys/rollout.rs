@@ -46,9 +46,9 @@ pub(crate) async fn follow(node: Node, singletons: Vec<Name>) {
         } else if trials.have_passed() && steady_since.elapsed() >= STEADY_FOR {
             *rollout.obstacle.lock() = None;
             return;
-        } else if let Some(former) = rollout.obstacle.lock().as_mut() {
+        } else if let Some(previous) = rollout.obstacle.lock().as_mut() {
             // The end of an outage must not take the node out of the load balancer.
-            former.text = RolloutBlocker::too_early().text;
+            previous.text = RolloutBlocker::too_early().text;
         }
         sleep(CHECK_EVERY).await;
     }

@@ -68,8 +68,8 @@ impl TestCluster {
         sleep(CHECK_EVERY).await;
         let member = self.boot(number).await;
         let mut state = self.state.lock();
-        let former = std::mem::replace(&mut state.members[number], member);
-        state.former.push(former.node);
+        let previous = std::mem::replace(&mut state.members[number], member);
+        state.previous.push(previous.node);
     }
 
     /// Restarts one node after the other, and lets the cluster settle after each.

@@ -30,8 +30,8 @@ impl TestCluster {
         let mut sets = Vec::new();
         let mut since = begun;
         loop {
-            let former = std::mem::replace(&mut sets, node.admin().shard_sets());
-            if sets != former || !sets.iter().all(ShardSet::is_running) {
+            let previous = std::mem::replace(&mut sets, node.admin().shard_sets());
+            if sets != previous || !sets.iter().all(ShardSet::is_running) {
                 since = Instant::now();
             }
             if since.elapsed() >= UNCHANGED_FOR {

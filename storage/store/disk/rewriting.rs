@@ -31,11 +31,11 @@ impl Disk {
 
         // Unless the disk has the new name, a power cut could take back later writes. So an error closes the store.
         let synced = sync_directory(&self.path);
-        let former = std::mem::replace(
+        let previous = std::mem::replace(
             &mut *RwLockUpgradableReadGuard::upgrade(present),
             synced.is_ok().then_some(copy),
         );
-        drop(former);
+        drop(previous);
         synced
     }
 

@@ -107,7 +107,7 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
             }
             _ => {
                 let rows = table.committed();
-                let Some((former, sequence)) = behind.take() else {
+                let Some((previous, sequence)) = behind.take() else {
                     behind = Some((rows, applied));
                     continue;
                 };
@@ -118,7 +118,7 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
                     buffer_len: random.random_range(500..4000),
                 });
                 let mut arriving =
-                    Arriving::new(since.map_or_else(Rows::default, |_| former), at(applied), disk);
+                    Arriving::new(since.map_or_else(Rows::default, |_| previous), at(applied), disk);
                 stream(&rows, since, &mut arriving, &mut random);
                 let copy = Table::of(arriving.finish(rows.version()).unwrap());
                 assert_eq!(shown(&copy), committed, "seed {seed}, step {step}, since {since:?}");

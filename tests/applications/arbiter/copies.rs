@@ -410,7 +410,7 @@ async fn a_former_copy_outlasts_the_next_cluster_and_can_be_restored() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;
     assert_eq!(draw(&cluster, "job").await, 1);
-    let former = fill(&cluster, 4).await;
+    let previous = fill(&cluster, 4).await;
     assert!(!arbiter.is_whole());
     arbiter.found_again(&cluster).await;
     assert!(values(&cluster).is_empty());
@@ -429,7 +429,7 @@ async fn a_former_copy_outlasts_the_next_cluster_and_can_be_restored() {
     cluster.stop(pod).await;
     arbiter.places[0].set_record(arbiter.places[4].record());
     start_again(&cluster).await;
-    assert_eq!(values(&cluster), former);
+    assert_eq!(values(&cluster), previous);
     assert_eq!(draw(&cluster, "job").await, 2);
 }
 

@@ -47,14 +47,14 @@ impl Operator {
         }
         let (Ok(printed) | Err(printed)) = run(cluster, 0, "doctor --json");
         let report: Json = serde_json::from_str(&printed).map_err(|_| printed.clone())?;
-        let former = std::mem::take(&mut self.since);
+        let previous = std::mem::take(&mut self.since);
         for finding in report["findings"].as_array().unwrap() {
             let code = finding["code"].as_str().unwrap();
             if HARMLESS.contains(&code) {
                 continue;
             }
             self.note_restores(finding["advice"].as_str().unwrap());
-            let mut since = former.get(code).copied().unwrap_or_else(Instant::now);
+            let mut since = previous.get(code).copied().unwrap_or_else(Instant::now);
             if since.elapsed() > if code == "no_leader" { NO_LEADER_FOR } else { LASTS_FOR } {
                 eprintln!("  doctor: {code}: {:.300}", finding["what"].as_str().unwrap());
                 self.follow(cluster, finding["what"].as_str().unwrap());

@@ -294,8 +294,8 @@ fn with_postgres_the_survivor_replaces_a_frozen_voter_which_joins_it_later() {
     eprintln!("\n  a child is back after {:.2?}", begun.elapsed());
 
     let after = instances(&cluster);
-    for ((_, former), (pod, fence)) in before.iter().zip(&after) {
-        assert!(*pod != voter && fence > former, "{before:?} {after:?}");
+    for ((_, previous), (pod, fence)) in before.iter().zip(&after) {
+        assert!(*pod != voter && fence > previous, "{before:?} {after:?}");
     }
 
     cluster.thaw(voter);

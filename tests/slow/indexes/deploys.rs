@@ -72,8 +72,8 @@ release! {
     const STATE_VERSION: u32 = 1;
 
     fn migrate(_: u32, state: StoredState<'_>) -> Result<Self> {
-        let former: Self = state.read()?;
-        Ok(Self { due: 1000 * former.due, ..former })
+        let previous: Self = state.read()?;
+        Ok(Self { due: 1000 * previous.due, ..previous })
     }
 }
 release! {

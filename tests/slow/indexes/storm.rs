@@ -160,14 +160,14 @@ impl Storm {
     /// the meantime.
     async fn fault(&self) {
         let deployed = self.deployed.get();
-        let former = self.releases.each_ref().map(Cell::get);
+        let previous = self.releases.each_ref().map(Cell::get);
         self.releases.iter().filter(|it| it.get() != Some(deployed)).for_each(|it| it.set(None));
         let boots = [0, 1, 2].map(|number| self.cluster.node(number).id().clone());
 
         self.cluster.random_fault().await;
         for (number, release) in self.releases.iter().enumerate() {
             let has_restarted = *self.cluster.node(number).id() != boots[number];
-            release.set(if has_restarted { Some(deployed) } else { former[number] });
+            release.set(if has_restarted { Some(deployed) } else { previous[number] });
         }
     }
 

@@ -102,12 +102,12 @@ pub(super) fn expect_cast(node: &Node, target: Target) -> Stamp {
 /// Makes a call that stores a value and returns the previous one.
 async fn write(id: &str, call: impl AsyncFnOnce(Stamp) -> Result<Stamp>) -> Result<()> {
     let stamp = model(|model| model.offer(id));
-    let former = call(stamp).await?;
+    let previous = call(stamp).await?;
     model(|model| {
-        if former == stamp {
+        if previous == stamp {
             model.events.doubles.push(format!("{id} has applied the write {stamp} twice"));
         }
-        model.handle_found(id, former);
+        model.handle_found(id, previous);
         model.handle_stored(id, stamp);
     });
     Ok(())

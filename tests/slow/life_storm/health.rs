@@ -48,14 +48,14 @@ impl Life {
 
         let client = format!("{target:?} through {}", node.name());
         let mut failures = self.failures.borrow_mut();
-        let former = failures.remove(&client).filter(|run| sent_at <= run.last + GAP_MAX);
+        let previous = failures.remove(&client).filter(|run| sent_at <= run.last + GAP_MAX);
         let Err(err) = sent else { return };
         if matches!(err, Error::NotFound(_)) || node.not_ready().is_some() {
             return;
         }
 
         let now = self.begun.elapsed();
-        let mut run = former.unwrap_or(Run { count: 0, first: sent_at, last: now });
+        let mut run = previous.unwrap_or(Run { count: 0, first: sent_at, last: now });
         run.count += 1;
         run.last = now;
         if run.count >= FAILURES_MIN && now - run.first >= SHOWS_WITHIN {

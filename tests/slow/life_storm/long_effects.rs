@@ -65,14 +65,14 @@ impl Speaker {
 }
 
 impl Word {
-    const fn follows(self, former: Self) -> bool {
-        if self.speech != former.speech {
-            return self.speech == former.speech + 1 && former.number + 1 == WORDS && self.number == 0;
+    const fn follows(self, previous: Self) -> bool {
+        if self.speech != previous.speech {
+            return self.speech == previous.speech + 1 && previous.number + 1 == WORDS && self.number == 0;
         }
-        if self.attempt != former.attempt {
-            return self.attempt > former.attempt && self.number == 0;
+        if self.attempt != previous.attempt {
+            return self.attempt > previous.attempt && self.number == 0;
         }
-        self.number == former.number + 1
+        self.number == previous.number + 1
     }
 }
 
@@ -101,17 +101,17 @@ impl Life {
         }
 
         let mut events = speaker.watch(EventId::START);
-        let mut former = None;
+        let mut previous = None;
         for _ in 0..speaker.last_event().await.unwrap().number() {
             let Some(Ok(Watched::Event { event: word, .. })) = events.next().await else {
-                return Err(format!("the word after {former:?} is missing"));
+                return Err(format!("the word after {previous:?} is missing"));
             };
             let is_repeated = word.attempt > 1 && terms.service != Service::Interrupted;
-            if is_repeated || former.is_some_and(|former| !word.follows(former)) {
-                return Err(format!("{word:?} follows {former:?}"));
+            if is_repeated || previous.is_some_and(|previous| !word.follows(previous)) {
+                return Err(format!("{word:?} follows {previous:?}"));
             }
-            former = Some(word);
+            previous = Some(word);
         }
-        former.map(drop).ok_or_else(|| "the speaker has said nothing".to_owned())
+        previous.map(drop).ok_or_else(|| "the speaker has said nothing".to_owned())
     }
 }

@@ -137,7 +137,7 @@ impl Model {
     }
 
     pub(super) fn handle_effect(&mut self, write: Stamp, id: EffectId) {
-        if self.effects.insert(write, id).is_some_and(|former| former != id) {
+        if self.effects.insert(write, id).is_some_and(|previous| previous != id) {
             self.events.repeats.push(format!("the effect of the write {write} has two ids"));
         }
     }
@@ -146,10 +146,10 @@ impl Model {
     pub(super) fn handle_run(&mut self, id: &str, due: SystemTime, attempt: u32) {
         tracing::info!(id, ?due, attempt, "scheduled run");
         let actor = self.actor(id);
-        let former = actor.due.replace(due);
+        let previous = actor.due.replace(due);
         if !actor.origins.iter().any(|origin| is_on_period(*origin, due)) {
             self.events.new_schedules.push(id.to_owned());
-        } else if Some(due) < former || (Some(due) == former && attempt == 1) {
+        } else if Some(due) < previous || (Some(due) == previous && attempt == 1) {
             self.events.repeats.push(format!("{id} repeats a run as its first attempt"));
         }
     }

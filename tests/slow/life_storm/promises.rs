@@ -16,7 +16,7 @@ pub(super) struct Outcome {
     pub(super) events: Events,
     pub(super) saved_before: Values,
     /// The last loss in the arbiter's record before the step.
-    pub(super) former_loss: Option<String>,
+    pub(super) previous_loss: Option<String>,
 }
 
 impl Life {
@@ -44,7 +44,7 @@ impl Life {
             (Loss::Draft, _) => has_reason("actor_state_dropped") && has_reason(DRAFT),
             (_, Platform::Disks) => has_reason("writes_maybe_lost"),
             // The notice of an earlier loss doesn't count.
-            (_, Platform::Pods) => has_reason("arbiter_takeover") && self.last_loss() != outcome.former_loss,
+            (_, Platform::Pods) => has_reason("arbiter_takeover") && self.last_loss() != outcome.previous_loss,
         };
         if is_named { Ok(()) } else { Err(format!("health doesn't name {jump:?}: {health:?}")) }
     }

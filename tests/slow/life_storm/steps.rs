@@ -60,20 +60,20 @@ impl Life {
     }
 
     async fn deploy(&self, how: Operation) {
-        let former = self.orders().release;
+        let previous = self.orders().release;
         let release = Release {
             edition: self.pick(&[1, 2]),
             shards: self.pick(&[2, 3]),
             office: self.pick(&["office", "bureau"]),
             projection: self.pick(&[None, Some(1), Some(2)]),
-            ..former
+            ..previous
         };
         eprintln!("{release:?}");
         self.cluster.deploy(release.setup(self.platform));
         self.cluster.operate(how).await;
 
         self.orders.borrow_mut().release = release;
-        if release.shards != former.shards {
+        if release.shards != previous.shards {
             self.orders.borrow_mut().shards = release.shards;
         }
         // The clients continue while the new declarations take effect.

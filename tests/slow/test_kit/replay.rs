@@ -73,13 +73,13 @@ fn run_alone(seed: u64) -> (u64, u64) {
 /// `TUMEN_REPLAY_SEEDS` sets the number of seeds, and `TUMEN_REPLAY_RUNS` that of the runs of each.
 #[test]
 fn a_seed_gives_the_same_run_each_time_and_another_seed_does_not() {
-    let mut former = None;
+    let mut previous = None;
     for seed in 0..number("TUMEN_REPLAY_SEEDS", 2) {
         let first = run_alone(seed);
         for nth in 1..number("TUMEN_REPLAY_RUNS", 2) {
             assert_eq!(run_alone(seed), first, "run {nth} of seed {seed}");
         }
-        assert!(first.1 > 0 && former.replace(first.0) != Some(first.0));
+        assert!(first.1 > 0 && previous.replace(first.0) != Some(first.0));
     }
 }
 

@@ -49,8 +49,8 @@ pub(crate) fn open(
         return Err(refused(needs_upgrade("an index")));
     }
     partition.check_first_entity()?;
-    let former = stamp_of(table);
-    let is_trusted = is_maintained(partition, former.as_ref())? && !was_unsampled;
+    let previous = stamp_of(table);
+    let is_trusted = is_maintained(partition, previous.as_ref())? && !was_unsampled;
 
     let mut stamp = Stamp { epoch: partition.slot.fence().epoch, meanings: BTreeMap::new() };
     let mut rows = Vec::new();
@@ -58,7 +58,7 @@ pub(crate) fn open(
     for maintained in &*all {
         let index = &maintained.index;
         let is_migrated = removed.iter().any(|other| index.info().is_other_version(*other));
-        let stored_meaning = former.as_ref().map_or(0, |former| index.meaning_in(former));
+        let stored_meaning = previous.as_ref().map_or(0, |previous| index.meaning_in(previous));
         let meaning = maintained.required_meaning(stored_meaning.saturating_add(is_migrated.into()));
         if meaning > 0 {
             stamp.meanings.insert(index.info().unversioned(), meaning);
@@ -99,7 +99,7 @@ pub(super) fn confirm_changes(partition: &Partition) -> Result<(), CallError> {
 
 /// Returns whether each write since the stamp has maintained the indexes.
 fn is_maintained(partition: &Partition, stamp: Option<&Stamp>) -> Result<bool, CallError> {
-    let last_writer = partition.lock_log().former_epoch()?;
+    let last_writer = partition.lock_log().previous_epoch()?;
     let is_maintained = stamp.is_some_and(|stamp| stamp.epoch >= last_writer);
     // The replicas delete the stamp before damaged rows are discarded. The stamp must not be written again until those
     // rows are gone.

@@ -9,7 +9,7 @@ use super::{DistributedSupervisor, DistributedSupervisorState, Myself};
 
 impl DistributedSupervisor {
     /// Stops the instances of each directory that, according to this snapshot, may have lost log entries.
-    pub(super) fn end_former_eras(
+    pub(super) fn end_previous_eras(
         &self,
         myself: &Myself,
         state: &mut DistributedSupervisorState,

@@ -53,7 +53,7 @@ impl Mover {
                 check_active_at = is_unfinished.then(|| Instant::now() + CHECK_ALL_EVERY);
             }
 
-            let former = std::mem::replace(&mut stayed, self.without_newcomers(members));
+            let previous = std::mem::replace(&mut stayed, self.without_newcomers(members));
             let mut moves = self.plan_sets(&stayed).await;
             if let Some(calm) = self.rebalance_after
                 && let Some(ages) = &mut ages
@@ -61,7 +61,7 @@ impl Mover {
                 // Balance exactly once after each change of members. Other plans tolerate one surplus child, so that a
                 // child that an operator moves displaces no other child.
                 let is_exact = !was_exact && begun.elapsed() >= calm;
-                if is_exact || stayed != former || Instant::now() >= check_all_at {
+                if is_exact || stayed != previous || Instant::now() >= check_all_at {
                     check_all_at = Instant::now() + CHECK_ALL_EVERY;
                     was_exact |= is_exact;
                     moves.extend(self.plan_others(&stayed, ages, usize::from(!is_exact)).await);

@@ -46,9 +46,9 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(super) fn handle_members(&mut self, members: &[MemberFacts]) {
-        let former = std::mem::take(&mut self.accepts_since);
+        let previous = std::mem::take(&mut self.accepts_since);
         for member in members.iter().filter(|member| member.accepts_children) {
-            let since = former.get(&member.node).copied().unwrap_or_else(Instant::now);
+            let since = previous.get(&member.node).copied().unwrap_or_else(Instant::now);
             self.accepts_since.insert(member.node.clone(), since);
         }
     }

@@ -125,17 +125,17 @@ impl Links {
         if self.is_stopped.load(Ordering::Relaxed) {
             return;
         }
-        let mut former = std::mem::take(&mut *members);
+        let mut previous = std::mem::take(&mut *members);
         for member in &snapshot.members {
             if member.status.may_serve() && member.info.has(Feature::Supervision) {
-                let link = former.remove(member.id()).and_then(|known| known.link);
+                let link = previous.remove(member.id()).and_then(|known| known.link);
                 members.insert(
                     member.id().clone(),
                     Member { link, answers_in_ranges: member.info.has(Feature::CastRuns) },
                 );
             }
         }
-        for link in former.into_values().filter_map(|member| member.link) {
+        for link in previous.into_values().filter_map(|member| member.link) {
             link.is_member.store(false, Ordering::Relaxed);
             link.wake_collection.notify_one();
         }

@@ -201,8 +201,8 @@ impl Messenger {
     /// Moves the messages of held queues into those of the wanted layout. The lock keeps new messages behind them.
     fn regroup(&self, set: &Name) {
         let mut all = self.shared.sets.queues.write();
-        let Some(former) = all.remove(set) else { return };
-        let mut items: Vec<NameMessage> = former.by_index.iter().flat_map(|queue| queue.dissolve()).collect();
+        let Some(previous) = all.remove(set) else { return };
+        let mut items: Vec<NameMessage> = previous.by_index.iter().flat_map(|queue| queue.dissolve()).collect();
         items.shared_sort_by_key(|item| item.shard.map(|shard| shard.number));
 
         let layout = self.wanted_layout(set);

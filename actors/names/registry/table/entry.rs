@@ -117,11 +117,11 @@ impl NameEntry {
 
     /// A child that is not running remembers the node of its previous entry, because a drain of that node waits for the
     /// child.
-    pub(super) fn keep_last_node(&mut self, former: &Self) {
+    pub(super) fn keep_last_node(&mut self, previous: &Self) {
         if let EntryOwner::Child { peer, child } = &mut self.owner
             // Only a child without a holder inherits the node.
             && child.status.holder().is_none()
-            && let EntryOwner::Child { peer: Some(last), .. } = &former.owner
+            && let EntryOwner::Child { peer: Some(last), .. } = &previous.owner
         {
             *peer = Some(Arc::clone(last));
         }

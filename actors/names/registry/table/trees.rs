@@ -33,8 +33,8 @@ impl TreeIndex {
                 let last = step.meta.iter().rfind(|(other, _)| other == key).and_then(|(_, it)| it.as_ref());
                 if let Some(meta) = last {
                     shard.index(forest, key, meta, watchers);
-                } else if let Some(former) = shard.meta.get(key) {
-                    unindex(forest, key, former, watchers);
+                } else if let Some(previous) = shard.meta.get(key) {
+                    unindex(forest, key, previous, watchers);
                 }
             }
             for (name, _) in &step.claims {
@@ -50,10 +50,10 @@ impl TreeIndex {
         watchers: &Watchers,
         replace: impl FnOnce(&mut ShardState) -> T,
     ) -> T {
-        let former: Vec<_> = shard.tree_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
+        let previous: Vec<_> = shard.tree_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         let result = replace(shard);
         self.update(|forest| {
-            former.iter().for_each(|(key, meta)| unindex(forest, key, meta, watchers));
+            previous.iter().for_each(|(key, meta)| unindex(forest, key, meta, watchers));
             shard.tree_meta().for_each(|(key, meta)| shard.index(forest, key, meta, watchers));
         });
         result

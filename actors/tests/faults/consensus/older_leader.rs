@@ -14,10 +14,10 @@ const LONG: Duration = Duration::from_secs(6);
 
 #[tokio::test(start_paused = true)]
 async fn with_the_former_lease_it_commits_nothing_and_is_replaced() {
-    for (former, present) in [(FORMER_DEFAULT, LONG), (LONG, FORMER_DEFAULT)] {
-        let world = elect_older_node(former, Setting::new(Origin::Set, present), former).await;
+    for (previous, present) in [(FORMER_DEFAULT, LONG), (LONG, FORMER_DEFAULT)] {
+        let world = elect_older_node(previous, Setting::new(Origin::Set, present), previous).await;
         tokio::time::sleep(2 * LONG).await;
-        assert!(!world.handle("n2").leadership().borrow().first_entry_applied, "from {former:?}");
+        assert!(!world.handle("n2").leadership().borrow().first_entry_applied, "from {previous:?}");
 
         world.heal();
         assert_eq!(world.publish(&["n1", "n3"]).await, Version(3));
@@ -34,10 +34,10 @@ async fn with_a_lease_that_fits_it_leads() {
 }
 
 /// Changes the lease while n3 is isolated. Then n2 gets its `own` lease, and n1 is isolated instead.
-async fn elect_older_node(former: Duration, present: Setting, own: Duration) -> World {
+async fn elect_older_node(previous: Duration, present: Setting, own: Duration) -> World {
     let mut world = World::simulated();
     world.found(&ALL).await;
-    commit(&world, Setting::new(Origin::Set, former)).await;
+    commit(&world, Setting::new(Origin::Set, previous)).await;
     world.wait_for_version(&ALL, Version(1)).await;
 
     world.cut_off("n3");

@@ -64,8 +64,8 @@ impl Lab for Processes {
         let input = child.stdin.take().expect("piped");
         let output = child.stdout.take().expect("piped");
         let process = Process { child, input, output: BufReader::new(output) };
-        if let Some(mut former) = self.nodes.insert(label.to_owned(), process) {
-            former.end();
+        if let Some(mut previous) = self.nodes.insert(label.to_owned(), process) {
+            previous.end();
         }
         assert_eq!(self.nodes.get_mut(label).expect("just started").answer(), "ready");
         address

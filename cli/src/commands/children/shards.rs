@@ -171,8 +171,8 @@ fn sets_text(sets: &[ShardSet]) -> String {
         if let Some(reason) = waits_for {
             lines.push(format!("{name} waits: {reason}"));
         }
-        if let Some(former @ 1..) = resumes_with {
-            lines.push(format!("{name} is paused and keeps its state; `tumen shards resume {name}` starts its {former} shards"));
+        if let Some(previous @ 1..) = resumes_with {
+            lines.push(format!("{name} is paused and keeps its state; `tumen shards resume {name}` starts its {previous} shards"));
         } else if *count > 0 && !removed_with_state.is_empty() {
             lines.push(format!(
                 "{name} keeps the saved state of the removed shards {}; `tumen shards purge {name}` deletes it",

@@ -132,16 +132,16 @@ fn a_configuration_needs_a_founding_and_leaves_snapshots_alone() {
 fn a_cluster_begins_with_what_it_inherited_before_it_was_founded() {
     use crate::cluster::configuration::{Configuration, ExpectedVersion, Json, Key, Write};
     use crate::ids::ConfigVersion;
-    let mut former = Configuration::default();
+    let mut previous = Configuration::default();
     let write = |id, key: &str| {
         let key = Key::new(key).unwrap();
         let value = Some(Json::new("true").unwrap());
         Write { id, known: ConfigVersion(id - 1), key, expected: ExpectedVersion::Anything, value }
     };
     for (id, key) in [(1, "a"), (2, "b"), (3, "a")] {
-        former.write(&write(id, key)).unwrap();
+        previous.write(&write(id, key)).unwrap();
     }
-    let pieces = former.pieces(1);
+    let pieces = previous.pieces(1);
     let mut state = ControlState::default();
     for piece in pieces.iter().chain(&pieces) {
         assert_eq!(
@@ -150,7 +150,7 @@ fn a_cluster_begins_with_what_it_inherited_before_it_was_founded() {
         );
     }
     assert_eq!(state.apply(&Command::FoundCluster(founding(7))), CommandOutcome::Founded);
-    assert!(state.configuration.under("").eq(former.under("")));
+    assert!(state.configuration.under("").eq(previous.under("")));
     let next = Written { version: ConfigVersion(4), changed: true };
     assert_eq!(state.apply(&Command::Configure(write(4, "b"))), CommandOutcome::Configured(Ok(next)));
     let before = state.clone();

@@ -339,16 +339,16 @@ impl Grantor {
             .then(|| self.setting.completed())
     }
 
-    /// Returns whether `former`, the primary of `partition` under `epoch`, allows a new epoch: it released the
+    /// Returns whether `previous`, the primary of `partition` under `epoch`, allows a new epoch: it released the
     /// partition, or its lease has certainly expired. This must be checked before every change of a primary.
     pub fn allows_new_epoch(
         &self,
         now: MonotonicTime,
-        former: &NodeBoot,
+        previous: &NodeBoot,
         partition: PartitionId,
         epoch: Epoch,
     ) -> bool {
-        self.is_released(former, partition, epoch) || self.is_lease_over(now, former)
+        self.is_released(previous, partition, epoch) || self.is_lease_over(now, previous)
     }
 
     /// Returns whether this boot certainly holds no lease: the lease has expired or was returned, or the process is
@@ -411,9 +411,9 @@ impl Grantor {
         Ok(Decision::Granted { term: state.term, length, newest: SnapshotId::from(snapshot) })
     }
 
-    fn is_released(&self, former: &NodeBoot, partition: PartitionId, epoch: Epoch) -> bool {
+    fn is_released(&self, previous: &NodeBoot, partition: PartitionId, epoch: Epoch) -> bool {
         let released = self.ready_leader_state().and_then(|state| state.released.get(&partition));
-        released.is_some_and(|(boot, known)| boot == former && *known == epoch)
+        released.is_some_and(|(boot, known)| boot == previous && *known == epoch)
     }
 
     fn leader_state_in(&mut self, term: Term) -> Option<&mut LeaderState> {

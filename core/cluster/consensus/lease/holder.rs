@@ -122,7 +122,7 @@ impl Holder {
 
     /// A reply arrived. A reply to another boot, to an unknown number, or from an older term is ignored.
     pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply) -> Vec<Action> {
-        let former_end = self.lease_end;
+        let previous_end = self.lease_end;
         if reply.to == self.me && !self.returned {
             match reply.decision {
                 Decision::Granted { term, length, newest } => {
@@ -131,7 +131,7 @@ impl Holder {
                 Decision::Refused(reason) => self.apply_denial(now, reply.number, reason),
             }
         }
-        self.publish_changes(now, former_end)
+        self.publish_changes(now, previous_end)
     }
 
     /// The node has applied `snapshot`, and stopped everything that this snapshot, or any before it, took from it.
@@ -139,7 +139,7 @@ impl Holder {
     /// Snapshots between the last one and this one may have been missed. Epochs only rise, so a partition that moved away
     /// and back has another epoch, and its worker of the old epoch must be stopped too.
     pub fn handle_snapshot_applied(&mut self, now: MonotonicTime, snapshot: &Snapshot) -> Vec<Action> {
-        let former_end = self.lease_end;
+        let previous_end = self.lease_end;
         let applied_snapshot = SnapshotId::from(snapshot);
         if applied_snapshot > self.applied_snapshot {
             let same_generation = applied_snapshot.generation == self.applied_snapshot.generation;
@@ -156,17 +156,17 @@ impl Holder {
                 self.lease_end = effective.into_values().fold(self.lease_end, MonotonicTime::max);
             }
 
-            let former = self.setting;
-            self.setting = former.under(snapshot);
+            let previous = self.setting;
+            self.setting = previous.under(snapshot);
             self.config.length = self.setting.length;
-            if !self.holds(now) || self.setting != former {
+            if !self.holds(now) || self.setting != previous {
                 // The snapshot is applied now, so the leader won't deny the lease again for that reason. A change of
                 // the lease may also wait for this request.
                 self.next_request_at = self.next_request_at.min(now);
             }
         }
 
-        self.publish_changes(now, former_end)
+        self.publish_changes(now, previous_end)
     }
 
     /// The node has stopped serving these partitions under these epochs, and promises this for good.
@@ -188,21 +188,21 @@ impl Holder {
     /// that cluster's snapshots. The request numbers continue, so that a late grant by the previous leader has no
     /// effect.
     pub fn handle_cluster_left(&mut self, now: MonotonicTime) -> Vec<Action> {
-        let former_end = self.lease_end;
+        let previous_end = self.lease_end;
         let Self { last_number, paused, setting, .. } = *self;
         *self = Self { last_number, paused, setting, ..Self::new(self.me.clone(), self.config) };
-        let mut actions = self.publish_changes(now, former_end);
+        let mut actions = self.publish_changes(now, previous_end);
         actions.push(self.send_request(now));
         actions
     }
 
     /// The process is about to exit. Everything is stopped, and the lease is returned permanently.
     pub fn handle_stopping(&mut self, now: MonotonicTime) -> Vec<Action> {
-        let former_end = self.lease_end;
+        let previous_end = self.lease_end;
         self.returned = true;
         self.lease_end = MonotonicTime::ZERO;
         self.pending_grants.clear();
-        let mut actions = self.publish_changes(now, former_end);
+        let mut actions = self.publish_changes(now, previous_end);
         actions.push(self.send_request(now));
         actions
     }
@@ -317,9 +317,9 @@ impl Holder {
         }
     }
 
-    fn publish_changes(&mut self, now: MonotonicTime, former_end: MonotonicTime) -> Vec<Action> {
+    fn publish_changes(&mut self, now: MonotonicTime, previous_end: MonotonicTime) -> Vec<Action> {
         let mut actions = Vec::new();
-        if self.lease_end != former_end {
+        if self.lease_end != previous_end {
             actions.push(Action::PublishLeaseEnd { lease_end: self.lease_end });
         }
         let paused = !self.holds(now);

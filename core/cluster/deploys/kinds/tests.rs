@@ -91,12 +91,12 @@ fn without_a_running_older_node_the_numbering_follows_from_its_services() {
 
 #[test]
 fn a_witness_infers_the_numbering_by_the_program_of_a_peer() {
-    let former = cluster(&[&["cache", "credits"]]);
+    let previous = cluster(&[&["cache", "credits"]]);
     let mut witness = program(&["kv"], &[]);
-    assert!(matches!(witness.kind_ids_of(&former), Err(UnknownKindIds::Removed { .. })));
+    assert!(matches!(witness.kind_ids_of(&previous), Err(UnknownKindIds::Removed { .. })));
     let upgraded = cluster(&[&[], &["bonus", "cache", "credits", NEW]]);
     witness.handle_peer_up(&greeting(&upgraded, 1, &["bonus", "credits"]));
-    assert_eq!(witness.kind_ids_of(&former), Ok(kind_ids(&["credits"])));
+    assert_eq!(witness.kind_ids_of(&previous), Ok(kind_ids(&["credits"])));
 }
 
 #[test]

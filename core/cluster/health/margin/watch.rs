@@ -140,8 +140,8 @@ impl Assessment {
 }
 
 /// Returns whether a previous member has vanished without a planned departure.
-fn is_lost(former: &Member, facts: &Facts) -> bool {
-    let member = facts.snapshot.member(former.name().as_str());
+fn is_lost(previous: &Member, facts: &Facts) -> bool {
+    let member = facts.snapshot.member(previous.name().as_str());
     member.is_none_or(|member| member.status == Status::Lost)
-        && !facts.departures.stops_or_leaves(former.name())
+        && !facts.departures.stops_or_leaves(previous.name())
 }

@@ -13,21 +13,21 @@ use foca::Member;
 impl Membership {
     /// Takes over the nodes that the previous `Membership` of this boot knew. Their revivals are unknown, so each
     /// starts with the lowest revival until the node sends its own.
-    pub(super) fn take_over(&mut self, now: MonotonicTime, former: &View) {
+    pub(super) fn take_over(&mut self, now: MonotonicTime, previous: &View) {
         // An operator's marks stay valid. The previous `Membership` knew the removed nodes, so this one must know them
         // too.
         let is_marked_down = |node: &&ObservedNode| node.source == Source::Operator;
-        self.marked_down = former
+        self.marked_down = previous
             .nodes
             .iter()
             .filter(is_marked_down)
             .map(|node| (node.name().clone(), node.info.boot()))
             .collect();
-        let others = former.nodes.iter().filter(|node| node.state.is_alive() || is_marked_down(node));
+        let others = previous.nodes.iter().filter(|node| node.state.is_alive() || is_marked_down(node));
         let others = others.filter(|node| node.name() != self.name());
         let members = others.map(|node| Member::alive(Identity::new(node.info.clone(), 0))).collect();
         let mut view = (*self.view).clone();
-        view.number = former.number;
+        view.number = previous.number;
         self.view = Arc::new(view);
         // Only the encoding could fail, and these identities were encoded before.
         let _ = self.swim.apply(members, false);

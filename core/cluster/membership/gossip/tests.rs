@@ -249,11 +249,11 @@ fn a_new_membership_of_the_same_boot_replaces_the_former_one() {
         connect(at(second * 1000 + 901), &mut a, &mut b);
         assert_eq!(b.view().live_nodes().len(), 2);
     }
-    let former = a.view().clone();
+    let previous = a.view().clone();
     let (mut a, actions) =
-        Membership::new(Config::default(), info(0, 1), Some(&former), 3, at(4000)).unwrap();
-    assert_eq!(a.view().live_nodes(), former.live_nodes(), "who was there is there still");
-    assert!(a.view().number > former.number && actions.contains(&Action::ViewChanged(a.view().clone())));
+        Membership::new(Config::default(), info(0, 1), Some(&previous), 3, at(4000)).unwrap();
+    assert_eq!(a.view().live_nodes(), previous.live_nodes(), "who was there is there still");
+    assert!(a.view().number > previous.number && actions.contains(&Action::ViewChanged(a.view().clone())));
     connect(at(4001), &mut a, &mut b);
     run_timers(&mut a, 4001, 4500);
     assert_eq!(

@@ -74,7 +74,7 @@ fn held(index: u32, node: &str, sequence: u64, is_in_sync: bool) -> HeldReplica 
 
 #[test]
 fn the_next_generation_has_the_survivor_alone_and_goes_on_from_there() {
-    let former = snapshot_with(&[&["a", "b", "c"], &["a", "b"]]);
+    let previous = snapshot_with(&[&["a", "b", "c"], &["a", "b"]]);
     let mut state = ControlState::default();
     let key = Key::new("switch").unwrap();
     let value = Json::new("1").unwrap();
@@ -88,13 +88,13 @@ fn the_next_generation_has_the_survivor_alone_and_goes_on_from_there() {
     Arc::make_mut(&mut state.configuration).write(&write).unwrap();
     let me = node("c");
     let mine = [held(0, "c", 10, true)];
-    let mut next = state.recovered(&former, &me, &mine, Term(LEAP), 77, UnixMillis(8));
+    let mut next = state.recovered(&previous, &me, &mine, Term(LEAP), 77, UnixMillis(8));
     let snapshot = next.snapshot.clone().unwrap();
     snapshot.validate().unwrap();
-    assert!(Lineage::from(&former).is_succeeded_by(&Lineage::from(&*snapshot)));
-    assert!(!Lineage::from(&*snapshot).is_succeeded_by(&Lineage::from(&former)));
+    assert!(Lineage::from(&previous).is_succeeded_by(&Lineage::from(&*snapshot)));
+    assert!(!Lineage::from(&*snapshot).is_succeeded_by(&Lineage::from(&previous)));
     assert_eq!(Lineage::from(&*snapshot).recoveries(), 1);
-    let other = state.recovered(&former, &me, &mine, Term(LEAP), 78, UnixMillis(8)).snapshot.unwrap();
+    let other = state.recovered(&previous, &me, &mine, Term(LEAP), 78, UnixMillis(8)).snapshot.unwrap();
     assert_ne!(snapshot.generation, other.generation, "two recoveries are told apart");
     assert_eq!((snapshot.version, snapshot.members.len()), (Version(9 + LEAP), 1));
     let [kept, empty] = &snapshot.users().assignments[..] else { panic!("two partitions") };
@@ -145,9 +145,9 @@ fn what_is_kept_depends_on_how_many_replicas_a_write_needed() {
 #[test]
 fn a_recovery_keeps_the_format_whichever_member_survives() {
     for stage in [SwitchStage::Open, SwitchStage::Closed, SwitchStage::Done] {
-        let mut former = snapshot_with(&[&["a", "b", "c"]]);
-        stage.record_in(&mut former.members);
-        let next = ControlState::default().recovered(&former, &node("c"), &[], Term(LEAP), 7, UnixMillis(8));
+        let mut previous = snapshot_with(&[&["a", "b", "c"]]);
+        stage.record_in(&mut previous.members);
+        let next = ControlState::default().recovered(&previous, &node("c"), &[], Term(LEAP), 7, UnixMillis(8));
         assert_eq!(next.snapshot.unwrap().switch_stage(), stage);
     }
 }

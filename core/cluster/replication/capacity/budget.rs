@@ -78,8 +78,8 @@ pub struct MemoryWatch {
 }
 
 impl DiskUsage {
-    /// Computes the budget. `former` is the level of the last check.
-    pub fn budget(&self, former: Level) -> Budget {
+    /// Computes the budget. `previous` is the level of the last check.
+    pub fn budget(&self, previous: Level) -> Budget {
         let Self { used, free, overdraft, reusable, logs, unsaved, largest } = *self;
         // Other files on the same disk only lower the limit.
         let limit = used.saturating_add(free);
@@ -91,14 +91,14 @@ impl DiskUsage {
         let slack = available.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget {
             overdraft,
-            ..Budget::new(Resource::Disk, former, Amounts { limit, free, reserve, room, slack, logs })
+            ..Budget::new(Resource::Disk, previous, Amounts { limit, free, reserve, room, slack, logs })
         }
     }
 }
 
 impl MemoryWatch {
-    /// Records a measurement and computes the budget. `former` is the level of the last check.
-    pub fn budget(&mut self, usage: &MemoryUsage, former: Level) -> Budget {
+    /// Records a measurement and computes the budget. `previous` is the level of the last check.
+    pub fn budget(&mut self, usage: &MemoryUsage, previous: Level) -> Budget {
         let MemoryUsage { limit, resident, states, logs, largest } = *usage;
         let held = states + logs;
         self.resident_peak = self.resident_peak.max(resident);
@@ -110,7 +110,7 @@ impl MemoryWatch {
         let needed = used + 4 * largest;
         let room = limit.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = limit.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
-        Budget::new(Resource::Memory, former, Amounts { limit, free, reserve, room, slack, logs })
+        Budget::new(Resource::Memory, previous, Amounts { limit, free, reserve, room, slack, logs })
     }
 }
 
@@ -126,10 +126,10 @@ struct Amounts {
 }
 
 impl Budget {
-    fn new(resource: Resource, former: Level, amounts: Amounts) -> Self {
+    fn new(resource: Resource, previous: Level, amounts: Amounts) -> Self {
         let Amounts { limit, free, reserve, room, slack, logs } = amounts;
         // A node leaves a level only with a margin, so that the level doesn't change with each write.
-        let margin = |level| if former >= level { reserve / 8 } else { 0 };
+        let margin = |level| if previous >= level { reserve / 8 } else { 0 };
         let level = if room <= margin(Level::Full) || slack == 0 {
             Level::Full
         } else if room <= (limit / 8).min(LOW_MAX) + margin(Level::Low) {
@@ -187,14 +187,14 @@ mod tests {
 
     #[test]
     fn a_disk_is_low_then_full_and_its_free_pages_count() {
-        let level = |used, reusable, former| {
+        let level = |used, reusable, previous| {
             DiskUsage {
                 used: used * MB,
                 free: (120 - used) * MB,
                 reusable: reusable * MB,
                 ..DiskUsage::default()
             }
-            .budget(former)
+            .budget(previous)
             .level
         };
         assert_eq!(

@@ -104,12 +104,12 @@ impl StartCommands {
         for node in due {
             let Some(audit) = self.audits.get_mut(&node) else { continue };
             // A resent audit stays empty or non-empty, because the response doesn't identify its request.
-            let former = audit.unanswered.take();
-            let has_names = former.as_ref().map_or(audit.due <= now, |request| request.has_names);
+            let previous = audit.unanswered.take();
+            let has_names = previous.as_ref().map_or(audit.due <= now, |request| request.has_names);
             let limit = if has_names { self.config.batch_commands_max.max(1) } else { 0 };
             let (command, last_name) = audit.next_names(directory, &node, limit);
 
-            let sent_count = former.map_or(1, |request| request.sent_count.saturating_add(1));
+            let sent_count = previous.map_or(1, |request| request.sent_count.saturating_add(1));
             let repeat_at = now + self.config.audit_pauses.after(sent_count);
             audit.unanswered = Some(Request { has_names, last_name, sent_count, repeat_at });
             audit.needs_request = false;

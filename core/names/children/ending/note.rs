@@ -141,8 +141,8 @@ impl Note {
     /// Describes a child by its claim, or else by its last note.
     pub(crate) fn of(directory: &Directory, name: &Name, cause: Cause) -> Self {
         let spec = child_in(directory, name).map(|child| &child.spec);
-        let former = if spec.is_none() { Self::suspended(directory, name) } else { None };
-        let mut note = former.unwrap_or_else(|| Self {
+        let previous = if spec.is_none() { Self::suspended(directory, name) } else { None };
+        let mut note = previous.unwrap_or_else(|| Self {
             child: name.clone(),
             kind: spec.map(|spec| spec.kind.clone()),
             owner: directory.tree_record(name).and_then(|record| Some(record.link?.owner)),

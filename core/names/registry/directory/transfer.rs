@@ -127,16 +127,16 @@ impl Directory {
         }
 
         let mut events = Vec::new();
-        let former = self.remove_claim(name);
-        if let Some(former) = &former
-            && let Some(loser) = former.holder()
+        let previous = self.remove_claim(name);
+        if let Some(previous) = &previous
+            && let Some(loser) = previous.holder()
         {
             mark!("directory: a claim from another side replaces a holder");
             events.push(DirectoryEvent::Unregistered {
                 name: name.clone(),
-                claim_number: former.number,
+                claim_number: previous.number,
                 holder: Some(loser.clone()),
-                kind: former.kind().cloned(),
+                kind: previous.kind().cloned(),
                 reason: Reason::Conflict(Some(holder.clone())),
                 will_restart: false,
             });
@@ -145,7 +145,7 @@ impl Directory {
         let claim_number = self.next_number();
         let owner = match spec {
             None => Owner::Actor(holder.clone()),
-            Some(spec) => Owner::Child(Box::new(running_child(spec, holder, former.as_ref()))),
+            Some(spec) => Owner::Child(Box::new(running_child(spec, holder, previous.as_ref()))),
         };
         let kind = spec.as_ref().map(|spec| spec.kind.clone());
         self.insert_claim(name.clone(), Claim { number: claim_number, value: value.clone(), owner, since: *since });
@@ -157,14 +157,14 @@ impl Directory {
 fn running_child(
     spec: &Arc<crate::names::children::specification::Specification>,
     holder: &ActorAddress,
-    former: Option<&Claim>,
+    previous: Option<&Claim>,
 ) -> Child {
-    let former = former.and_then(Claim::child).filter(|former| former.spec == *spec);
+    let previous = previous.and_then(Claim::child).filter(|previous| previous.spec == *spec);
     Child {
         spec: Arc::clone(spec),
         status: ChildStatus::Running { holder: holder.clone() },
-        restarts: former.map_or(0, |former| former.restarts),
-        handed: former.map_or_else(Default::default, |former| former.handed.clone()),
+        restarts: previous.map_or(0, |previous| previous.restarts),
+        handed: previous.map_or_else(Default::default, |previous| previous.handed.clone()),
     }
 }
 

@@ -154,16 +154,16 @@ fn a_log_that_a_state_snapshot_replaced_no_longer_counts_as_on_disk() {
     // The state snapshot lies before, at and after the end of the previous log.
     for sequence in [3, 5, 8] {
         for is_under_way in [false, true] {
-            let (mut replica_log, former) = with_uncommitted_entries();
+            let (mut replica_log, previous) = with_uncommitted_entries();
             if !is_under_way {
-                replica_log.handle_written(former);
+                replica_log.handle_written(previous);
             }
 
             let position = LogPosition { epoch: Epoch(2), sequence };
             let header = StateSnapshotHeader { fence, store_id: STORE_ID, in_sync_store_id: None, position };
             let (is_replaced, answer) = replica_log.handle_state_snapshot(header);
             assert!(is_replaced);
-            replica_log.handle_written(former);
+            replica_log.handle_written(previous);
             assert_eq!(replica_log.acknowledged_index(), 0, "at {sequence}, under way: {is_under_way}");
 
             replica_log.push(ReplicatedEntry { epoch: Epoch(2), body: Body::Data(Bytes::new()) });
@@ -182,15 +182,15 @@ fn a_log_that_a_state_snapshot_replaced_no_longer_counts_as_on_disk() {
 fn entries_that_were_cut_off_no_longer_count_as_on_disk() {
     let fence = Fence { generation: Generation::ZERO, epoch: Epoch(2), partition: PARTITION };
     for is_under_way in [false, true] {
-        let (mut replica_log, former) = with_uncommitted_entries();
+        let (mut replica_log, previous) = with_uncommitted_entries();
         if !is_under_way {
-            replica_log.handle_written(former);
+            replica_log.handle_written(previous);
         }
 
         let entries = vec![ReplicatedEntry { epoch: Epoch(2), body: Body::Data(Bytes::new()) }; 4];
         replica_log.seal(fence).unwrap();
         replica_log.accept(&fence, LogPosition { epoch: Epoch(1), sequence: 2 }, entries).unwrap();
-        replica_log.handle_written(former);
+        replica_log.handle_written(previous);
         assert_eq!(replica_log.acknowledged_index(), 2, "under way: {is_under_way}");
 
         let next = write(&mut replica_log);

@@ -32,10 +32,10 @@ fn led_by(world: &World, node: usize) -> Vec<u32> {
 fn a_node_that_returns_leads_only_partitions_that_have_caught_up() {
     let mut world = replicated_cluster_of(3, 1);
     report(&mut world, &[], 0..0);
-    let former = world.boot_of(&name(2)).unwrap();
+    let previous = world.boot_of(&name(2)).unwrap();
     world.depart(&name(2), Departure::Stop { grace: Duration::from_secs(60) });
     world.pass(ms(100));
-    world.kill(&former);
+    world.kill(&previous);
     world.pass(ms(2000));
     world.start(2);
     world.pass(ms(4000));

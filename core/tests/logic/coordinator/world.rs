@@ -337,8 +337,8 @@ impl World {
         let outcome = self.control.apply(command);
         if self.control.version() != before {
             let snapshot = self.control.snapshot.clone().unwrap();
-            if let Some(former) = self.snapshots.last() {
-                self.check_promoted(former, &snapshot);
+            if let Some(previous) = self.snapshots.last() {
+                self.check_promoted(previous, &snapshot);
             }
             self.snapshots.push(snapshot.clone());
             for id in self.alive().collect::<Vec<_>>() {

@@ -72,7 +72,7 @@ pub(crate) struct World {
     working: Directory,
     primary: Option<Primary>,
     /// A previous primary that does not know of its successor. Its commit index no longer moves.
-    former: Option<Primary>,
+    previous: Option<Primary>,
     nodes: Vec<Node>,
     boots: u64,
     snapshots: Vec<BTreeMap<NodeBoot, bool>>,
@@ -107,7 +107,7 @@ impl World {
             commit_index: 0,
             working: Directory::default(),
             primary: None,
-            former: None,
+            previous: None,
             nodes: Vec::new(),
             boots: 0,
             snapshots: vec![BTreeMap::new()],

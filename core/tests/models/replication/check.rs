@@ -59,8 +59,8 @@ impl World {
                 continue;
             }
             // Without leases a previous primary may reply without the entries of its successors.
-            let former = !self.leases && state.served.keys().any(|served| *served > epoch);
-            for (sequence, promised) in state.promised.iter().filter(|_| !former) {
+            let previous = !self.leases && state.served.keys().any(|served| *served > epoch);
+            for (sequence, promised) in state.promised.iter().filter(|_| !previous) {
                 match node.entry(*sequence) {
                     Some(entry) if *sequence <= committed && entry == promised => {}
                     Some(_) if *sequence <= committed => return Some(NOTHING_UNDONE),

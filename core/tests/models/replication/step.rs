@@ -90,10 +90,10 @@ impl World {
     /// True if the voters may pick another primary, because the current one certainly no longer replies.
     pub fn may_promote(&self, state: &State) -> bool {
         let (at, run) = state.register.primary;
-        let former = &state.nodes[at as usize];
-        former.run != run
-            || !former.lease
-            || former.released == Some(state.register.record.epoch)
+        let previous = &state.nodes[at as usize];
+        previous.run != run
+            || !previous.lease
+            || previous.released == Some(state.register.record.epoch)
             || self.mutant == Mutant::PromotesOverALease
             || !self.leases
     }

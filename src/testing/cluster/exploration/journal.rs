@@ -216,12 +216,12 @@ impl fmt::Display for Journal {
 fn install_panic_hook() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
-        let former = panic::take_hook();
+        let previous = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             if let Ok(Some(journal)) = WATCHING.try_with(|journal| journal.borrow().clone()) {
                 journal.handle_panic(panic);
             }
-            former(panic);
+            previous(panic);
         }));
     });
 }

@@ -157,8 +157,8 @@ impl Saboteur {
 
     /// Turns the faults of single pieces of work on or off.
     pub(super) fn set_on(&self, is_on: bool) {
-        let former = std::mem::replace(&mut self.state.lock().faults, is_on.then(CancellationToken::new));
-        former.inspect(|former| former.cancel());
+        let previous = std::mem::replace(&mut self.state.lock().faults, is_on.then(CancellationToken::new));
+        previous.inspect(|previous| previous.cancel());
 
         let mut state = self.state.lock();
         state.may_exhaust |= is_on;
@@ -262,10 +262,10 @@ impl Saboteur {
             return false;
         }
 
-        let former_hits = self.state.lock().hits.get(&victim).copied().unwrap_or(0);
-        let is_hit = self.draw(odds.saturating_mul(4_u64.saturating_pow(former_hits))) == 0;
+        let previous_hits = self.state.lock().hits.get(&victim).copied().unwrap_or(0);
+        let is_hit = self.draw(odds.saturating_mul(4_u64.saturating_pow(previous_hits))) == 0;
         if is_hit {
-            self.state.lock().hits.insert(victim, former_hits + 1);
+            self.state.lock().hits.insert(victim, previous_hits + 1);
         }
         is_hit
     }

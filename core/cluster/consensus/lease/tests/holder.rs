@@ -71,8 +71,8 @@ fn outdated_replies_grant_nothing() {
     };
     let never_sent = Request { number: 77, ..request.clone() };
     assert_eq!(lease(&mut holder, grant_reply(&never_sent, 1, ms(1500), 1)), at(1500));
-    let former = Request { from: boot("b", 0), ..request.clone() };
-    assert_eq!(lease(&mut holder, grant_reply(&former, 1, ms(1500), 1)), at(1500));
+    let previous = Request { from: boot("b", 0), ..request.clone() };
+    assert_eq!(lease(&mut holder, grant_reply(&previous, 1, ms(1500), 1)), at(1500));
     assert_eq!(lease(&mut holder, grant_reply(&request, 2, ms(1500), 1)), at(2000));
     let next = sent_request(&holder.handle_wake(at(1000)));
     assert_eq!(lease(&mut holder, grant_reply(&next, 1, ms(1500), 1)), at(2000), "from an older term");

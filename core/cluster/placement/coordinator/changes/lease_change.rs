@@ -37,7 +37,7 @@ pub(crate) struct LeaseChange {
     since: SnapshotId,
     admits_older_at: MonotonicTime,
     /// The initial setting of a new side of a split cluster, if this node bootstraps that side.
-    former: Option<Setting>,
+    previous: Option<Setting>,
 }
 
 /// An operator's request that has no response yet.
@@ -61,8 +61,8 @@ impl LeaseChange {
         Self { config, ..Self::default() }
     }
 
-    pub(crate) const fn set_former(&mut self, setting: Setting) {
-        self.former = Some(setting);
+    pub(crate) const fn set_previous(&mut self, setting: Setting) {
+        self.previous = Some(setting);
     }
 
     pub(crate) fn handle_elected(&mut self, now: MonotonicTime) {
@@ -145,10 +145,10 @@ impl LeaseChange {
     pub(crate) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
         let started_with = longest_own_lease(members);
         let inherited = Setting::new(Origin::Inherited, self.config.length);
-        let setting = if let Some(former) = self.former
+        let setting = if let Some(previous) = self.previous
             && founding.generation != Generation::ZERO
         {
-            former
+            previous
         } else if !all_follow(members) {
             inherited
         } else if let Some(length) = started_with {

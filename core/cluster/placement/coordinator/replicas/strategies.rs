@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
-use super::former_replicas::FormerReplicas;
+use super::previous_replicas::PreviousReplicas;
 use crate::cluster::placement::coordinator::primaries::Primaries;
 use super::replica_placement::{
     candidates, layout_of, wanted_replicas, with_drained_replicas, without_directories,
@@ -45,7 +45,7 @@ pub struct Preview {
 /// The user's own strategies, in addition to the built-in ones.
 pub(crate) struct Strategies {
     custom: Vec<Box<dyn Strategy>>,
-    former_replicas: FormerReplicas,
+    previous_replicas: PreviousReplicas,
 }
 
 /// Where the replicas of a group are. The fields are those of [`Problem`].
@@ -58,12 +58,12 @@ struct Present<'a> {
 
 impl Strategies {
     pub(crate) fn new(custom: Vec<Box<dyn Strategy>>) -> Self {
-        Self { custom, former_replicas: FormerReplicas::default() }
+        Self { custom, previous_replicas: PreviousReplicas::default() }
     }
 
     /// A snapshot was applied after `previous`.
     pub(crate) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
-        self.former_replicas.handle_snapshot(previous, next);
+        self.previous_replicas.handle_snapshot(previous, next);
     }
 
     /// Adds the groups to a cluster's first snapshot.
@@ -104,7 +104,7 @@ impl Strategies {
             let mut in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
             let mut ghosts = None;
             if group.id == GroupId::Users {
-                ghosts = self.former_replicas.of_returning(snapshot, &draft.members);
+                ghosts = self.previous_replicas.of_returning(snapshot, &draft.members);
                 let pinned = primaries.pinned(snapshot, &draft.members);
                 previous = pinned.hide_in_rows(previous, group.spec.replication);
                 in_sync = in_sync.map(|layout| pinned.hide_in_sync(layout));

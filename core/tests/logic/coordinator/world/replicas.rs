@@ -80,10 +80,10 @@ impl World {
                 continue;
             }
             // A node has only one replica, so its previous store is removed before any other.
-            let former =
+            let previous =
                 record.life_on(&replica.node).map(|store_id| ReplicaId { node: replica.node.clone(), life: store_id });
             let goes = || record.members.iter().find(|old| !wanted.contains(old) && **old != mine).cloned();
-            return Some(match former.or_else(goes) {
+            return Some(match previous.or_else(goes) {
                 Some(old) => Change::Swap(old, replica),
                 None => Change::Add(replica),
             });
@@ -158,10 +158,10 @@ impl World {
     }
 
     /// Checks that a partition with a new primary has a member as primary, if one was available that could lead.
-    pub(super) fn check_promoted(&self, former: &Snapshot, snapshot: &Snapshot) {
+    pub(super) fn check_promoted(&self, previous: &Snapshot, snapshot: &Snapshot) {
         for (partition, assignment) in snapshot.partitions() {
             let replicated = snapshot.group(partition.group).is_some_and(|group| group.spec.replicated);
-            let moved = former.assignment(partition).is_some_and(|old| old.epoch != assignment.epoch);
+            let moved = previous.assignment(partition).is_some_and(|old| old.epoch != assignment.epoch);
             let Some(primary) = snapshot.primary(assignment).filter(|_| replicated && moved) else {
                 continue;
             };

@@ -29,7 +29,7 @@ impl World {
 
     /// Clears all faults: every node returns, no message is lost any longer, and time passes.
     pub(super) fn end_faults(&mut self) -> Result<(), String> {
-        self.former = None;
+        self.previous = None;
         for round in 0..4_000 {
             self.now += Duration::from_millis(50);
             for at in 0..NODES {

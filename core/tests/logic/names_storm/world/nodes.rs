@@ -140,7 +140,7 @@ impl World {
     pub(super) fn crash(&mut self) {
         let at = self.pick();
         let id = self.next_boot(at);
-        let former = std::mem::replace(&mut self.nodes[at].id, id);
+        let previous = std::mem::replace(&mut self.nodes[at].id, id);
         let node = &mut self.nodes[at];
         node.children = RunningChildren::default();
         node.instances.clear();
@@ -148,7 +148,7 @@ impl World {
         (node.leased, node.frozen, node.snapshot) = (false, false, Version::ZERO);
         self.seen.crashes += 1;
         let mut snapshot = self.snapshots.last().unwrap().clone();
-        if snapshot.insert(former, false) == Some(true) {
+        if snapshot.insert(previous, false) == Some(true) {
             self.snapshots.push(snapshot);
         }
     }

@@ -40,7 +40,7 @@ impl World {
             &committed,
         );
         let new = Primary { commands, committed, committed_len: kept };
-        self.former = self.primary.replace(new);
+        self.previous = self.primary.replace(new);
         // A snapshot named the new primary, so it knows that one and all that its predecessors used.
         let snapshot = self.snapshots.last().unwrap().clone();
         self.snapshots.push(snapshot);
@@ -97,9 +97,9 @@ impl World {
         let now = self.now;
         if self.chance(4) {
             // A previous primary continues with its old state.
-            if let Some(mut former) = self.former.take() {
-                let actions = former.commands.handle_tick(now, &former.committed);
-                self.former = Some(former);
+            if let Some(mut previous) = self.previous.take() {
+                let actions = previous.commands.handle_tick(now, &previous.committed);
+                self.previous = Some(previous);
                 self.perform(actions, true);
             }
             return;
@@ -114,10 +114,10 @@ impl World {
         }
     }
 
-    pub(super) fn perform(&mut self, actions: Vec<commands::Action>, former: bool) {
+    pub(super) fn perform(&mut self, actions: Vec<commands::Action>, previous: bool) {
         for action in actions {
             match action {
-                commands::Action::Commit(_) if former => {}
+                commands::Action::Commit(_) if previous => {}
                 commands::Action::Commit(change) => {
                     if self.chance(12) {
                         let now = self.now;

@@ -18,9 +18,9 @@ const NODES_MAX: usize = 64;
 
 /// The removed members with disks, each with the users' partitions of which it had a replica.
 #[derive(Debug, Default)]
-pub(crate) struct FormerReplicas(VecDeque<(NodeName, Vec<usize>)>);
+pub(crate) struct PreviousReplicas(VecDeque<(NodeName, Vec<usize>)>);
 
-impl FormerReplicas {
+impl PreviousReplicas {
     /// Notes the members that `next` has removed. A node that is a member again deletes the replicas that it didn't get back.
     pub(crate) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
         self.0.retain(|(node, _)| previous.cluster == next.cluster && next.member(node.as_str()).is_none());
