@@ -173,9 +173,9 @@ impl NodeSupervisor {
 
     /// Returns each child's name, and its actor id if it runs, in start order.
     pub async fn children(&self) -> Vec<(String, Option<ActorId>)> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         drop(self.actor.cast(NodeSupervisorMsg::Children { reply }));
-        answer.await.unwrap_or_default()
+        response.await.unwrap_or_default()
     }
 }
 

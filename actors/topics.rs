@@ -399,15 +399,15 @@ impl Exchange {
     fn receive_batch(&self, incoming: IncomingRequest) {
         let from = incoming.from().clone();
         let IncomingRequest { body, reply, .. } = incoming;
-        let answer = self.with_inner(|inner, deferred| {
+        let response = self.with_inner(|inner, deferred| {
             let result = inner.logic.handle_batch(&from, body);
-            result.map(|(answer, actions)| {
+            result.map(|(response, actions)| {
                 self.perform(inner, actions, deferred);
-                answer
+                response
             })
         });
-        match answer {
-            Ok(answer) => reply.send(&answer),
+        match response {
+            Ok(response) => reply.send(&response),
             Err(error) => {
                 tracing::warn!(%from, %error, "malformed batch of topics and groups dropped");
                 reply.send(RESTART_STREAM);

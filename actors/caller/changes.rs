@@ -127,10 +127,10 @@ pub fn take_failed_call() -> Option<Box<Source>> {
 pub fn of_query<T>(query: impl FnOnce() -> Result<T, CallError>) -> Result<T, CallError> {
     let mut changes = HandlerChanges::default();
     let entered = changes.enter();
-    let answer = query();
+    let response = query();
     drop(entered);
 
-    answer.map_err(|error| changes.outside().add_to(error))
+    response.map_err(|error| changes.outside().add_to(error))
 }
 
 /// Runs one of the application's own HTTP routes, which counts as a handler.

@@ -234,7 +234,7 @@ impl fmt::Debug for ReplyTarget {
 pub(crate) type ReplyCallback = Box<dyn FnOnce(AttemptOutcome) + Send + Sync>;
 
 /// A request and its reply. The reply is withheld until the log allows it to be sent.
-pub(crate) struct Answer {
+pub(crate) struct PendingReply {
     pub(crate) delivery: Delivery,
     pub(crate) reply: Reply,
 }

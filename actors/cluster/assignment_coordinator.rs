@@ -276,13 +276,13 @@ enum WaitCondition {
     Departed(NodeName),
     /// The changes to these partitions' counted replicas were committed or rejected.
     InSyncUpdated(Vec<PartitionId>),
-    /// The loss of this partition is accepted. [`answer_loss_requests`] replies to this request.
+    /// The loss of this partition is accepted. [`respond_to_loss_requests`] replies to this request.
     LossAccepted(PartitionId),
     /// A setting of the cluster has changed, and every member has applied it.
     Set,
-    /// The switch of the data format has succeeded or failed. [`answer_upgrade_requests`] replies to this request.
+    /// The switch of the data format has succeeded or failed. [`respond_to_upgrade_requests`] replies to this request.
     Upgraded,
-    /// A change of the lease duration has succeeded or failed. [`answer_lease_changes`] replies to this request.
+    /// A change of the lease duration has succeeded or failed. [`respond_to_lease_changes`] replies to this request.
     LeaseSet,
 }
 
@@ -386,11 +386,11 @@ impl AssignmentCoordinator {
         let reply = self.environment.send_request(to.node.clone(), request, LOST_RELEASE_WITHIN);
         let myself = myself.clone();
         task::spawn(async move {
-            let answer = match reply.await {
-                Some(Ok(ClusterReply::LostReleased(answer))) => Some(answer),
+            let response = match reply.await {
+                Some(Ok(ClusterReply::LostReleased(response))) => Some(response),
                 _ => None,
             };
-            drop(myself.cast(AssignmentCoordinatorMsg::LostReleased { partition, epoch, answer }));
+            drop(myself.cast(AssignmentCoordinatorMsg::LostReleased { partition, epoch, answer: response }));
         });
     }
 
@@ -547,7 +547,7 @@ impl AssignmentCoordinator {
     }
 
     /// Responds to the waiting requests that are now fulfilled.
-    fn answer_waiting(&self, state: &mut AssignmentCoordinatorState) {
+    fn respond_to_waiting(&self, state: &mut AssignmentCoordinatorState) {
         if state.waiting.is_empty() {
             return;
         }
@@ -622,24 +622,24 @@ fn completed_reply(condition: &WaitCondition, before: Option<&Snapshot>, now: &S
 }
 
 /// Responds to the requests to accept a loss, once their outcome is known.
-fn answer_loss_requests(state: &mut AssignmentCoordinatorState) {
+fn respond_to_loss_requests(state: &mut AssignmentCoordinatorState) {
     for (partition, outcome) in state.coordinator.take_loss_outcomes() {
         tracing::warn!(%partition, ?outcome, "request to accept a loss completed");
         let is_for = |condition: &WaitCondition| matches!(condition, WaitCondition::LossAccepted(lost) if *lost == partition);
         for waiting in state.waiting.extract_if(.., |waiting| is_for(&waiting.condition)) {
-            let answer = match &outcome {
+            let response = match &outcome {
                 LossOutcome::Accepted(accepted) => Ok(ClusterReply::LossAccepted(accepted.clone())),
                 LossOutcome::Refused(reason) => Err(reason.clone()),
                 // Dropping the request without a response tells the caller that the outcome is unknown.
                 LossOutcome::Unknown => continue,
             };
-            drop(waiting.reply_to.send(answer));
+            drop(waiting.reply_to.send(response));
         }
     }
 }
 
 /// Responds to the requests to switch the data format, once the outcome is known.
-fn answer_upgrade_requests(state: &mut AssignmentCoordinatorState) {
+fn respond_to_upgrade_requests(state: &mut AssignmentCoordinatorState) {
     let is_upgrade = |waiting: &WaitingRequest| matches!(waiting.condition, WaitCondition::Upgraded);
     if state.waiting.iter().any(is_upgrade)
         && let Some(outcome) = state.coordinator.upgrade_outcome()
@@ -653,7 +653,7 @@ fn answer_upgrade_requests(state: &mut AssignmentCoordinatorState) {
 }
 
 /// Responds to the requests to change the lease duration, once the outcome is known.
-fn answer_lease_changes(state: &mut AssignmentCoordinatorState) {
+fn respond_to_lease_changes(state: &mut AssignmentCoordinatorState) {
     let Some(outcome) = state.coordinator.take_lease_outcome() else { return };
     let Some(snapshot) = &state.coordinator.control().snapshot else { return };
     for waiting in
@@ -665,7 +665,7 @@ fn answer_lease_changes(state: &mut AssignmentCoordinatorState) {
 }
 
 /// Responds to the requests whose setting was rejected.
-fn answer_refused_settings(state: &mut AssignmentCoordinatorState) {
+fn respond_to_rejected_settings(state: &mut AssignmentCoordinatorState) {
     let Some(reason) = state.coordinator.take_setting_failure() else { return };
     tracing::warn!(error = %reason, "cluster setting not changed");
     for waiting in state.waiting.extract_if(.., |waiting| matches!(waiting.condition, WaitCondition::Set)) {
@@ -817,8 +817,8 @@ impl Actor for AssignmentCoordinator {
                 actions.extend(coordinator.handle_configure_outcome(now, &key, committed));
                 actions
             }
-            AssignmentCoordinatorMsg::LostReleased { partition, epoch, answer } => {
-                coordinator.handle_lost_release(now, partition, epoch, answer)
+            AssignmentCoordinatorMsg::LostReleased { partition, epoch, answer: response } => {
+                coordinator.handle_lost_release(now, partition, epoch, response)
             }
             AssignmentCoordinatorMsg::LeaseRequest(request) => {
                 coordinator.handle_lease_request(now, &request)
@@ -859,11 +859,11 @@ impl Actor for AssignmentCoordinator {
         self.environment.report_failbacks(state.coordinator.paused_failbacks(now.moment));
         log_failure(state);
 
-        answer_loss_requests(state);
-        answer_refused_settings(state);
-        answer_upgrade_requests(state);
-        answer_lease_changes(state);
-        self.answer_waiting(state);
+        respond_to_loss_requests(state);
+        respond_to_rejected_settings(state);
+        respond_to_upgrade_requests(state);
+        respond_to_lease_changes(state);
+        self.respond_to_waiting(state);
         Ok(())
     }
 

@@ -320,19 +320,19 @@ impl Actor for LeaseKeeper {
             let needs_permit = self.lease.has_arbiter && !has_outsiders(snapshot);
             *self.lease.arbitrated.lock() = needs_permit.then(|| Lineage::from(&**snapshot));
         }
-        if let LeaseKeeperMsg::Reply(Reply { decision: answer, number, .. }) = &message {
-            let granted_in = match answer {
+        if let LeaseKeeperMsg::Reply(Reply { decision: response, number, .. }) = &message {
+            let granted_in = match response {
                 Decision::Granted { term, .. } => Some(*term),
                 Decision::Refused(_) => None,
             };
             state.need.handle_reply(now, *number, granted_in);
 
-            let newest = match answer {
+            let newest = match response {
                 Decision::Granted { newest, .. } => Some(newest.version),
                 Decision::Refused(LeaseDenial::Expired { after: Some(snapshot) }) => Some(snapshot.version),
                 Decision::Refused(_) => None,
             };
-            if let Decision::Refused(denial) = answer {
+            if let Decision::Refused(denial) = response {
                 tracing::debug!(refusal = %denial, "lease request denied");
             }
             if let Some(newest) = newest.filter(|newest| *newest > self.lease.applied_version()) {

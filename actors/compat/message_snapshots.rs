@@ -16,7 +16,7 @@ use tumen_core::entities::messages::requests::{MessageSnapshotPage, MessageSnaps
 use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::calls::export_parts::{PART_LEN, Pages, all_parts};
 use crate::clock::random_u64;
 use crate::codec;
@@ -92,9 +92,9 @@ impl Cuts {
         match self.take_step(partition, messages, &delivery.body) {
             Ok(Outcome::Page(pages, from)) => reads.answer_later(delivery, move |_| page(&pages, from)),
             Ok(Outcome::Reply(reply)) => {
-                partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }]);
+                partition.log.finish_reads(vec![PendingReply { delivery, reply: Ok(reply) }]);
             }
-            Err(err) => partition.log.finish_reads(vec![Answer { delivery, reply: Err(err) }]),
+            Err(err) => partition.log.finish_reads(vec![PendingReply { delivery, reply: Err(err) }]),
         }
     }
 

@@ -234,8 +234,8 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
     loop {
         let probes =
             partitions.iter().map(|partition| parts.runtime.router.running_workers(*partition, PROBE_WITHIN));
-        let mut answers = task::join_all(probes).await.into_iter();
-        partitions.retain(|_| answers.next().is_some_and(|answer| answer.is_ok()));
+        let mut responses = task::join_all(probes).await.into_iter();
+        partitions.retain(|_| responses.next().is_some_and(|response| response.is_ok()));
 
         // Skip partitions that have moved. A node that inherits a partition after its hooks have run serves it until
         // the node exits, so such nodes would wait for themselves or for each other.

@@ -95,7 +95,7 @@ impl Cuts {
             (step, Some(cut)) => {
                 *cut.expires_at.lock() = Instant::now() + KEPT_FOR;
                 let stage = cut.stage.subscribe();
-                task::spawn(async move { delivery.reply(answer_from_copy(stage, partition, step).await) });
+                task::spawn(async move { delivery.reply(respond_from_copy(stage, partition, step).await) });
             }
             (_, None) => delivery.reply(Err(lost())),
         }
@@ -197,7 +197,7 @@ async fn copy(open: OpenConsistentSnapshot, turns: Option<Arc<Semaphore>>) -> Op
     Some(Copied { state, key_time, entities: None, configuration: Vec::new() })
 }
 
-async fn answer_from_copy(mut stage: watch::Receiver<Stage>, partition: PartitionId, step: Step) -> Reply {
+async fn respond_from_copy(mut stage: watch::Receiver<Stage>, partition: PartitionId, step: Step) -> Reply {
     let reached = stage.wait_for(|stage| !matches!(stage, Stage::Copying)).await.map(|stage| stage.clone());
     let Ok(Stage::Copied(copy)) = reached else { return Err(lost()) };
     // It may wait for the disk, or run the application's code.

@@ -210,7 +210,7 @@ impl ReplicaReads {
         let partition = PartitionId { group, index: body.get_u32_le() };
         let message = MessageId(body.get_u64_le());
 
-        let answer = move |read: Result<ReplicaReply, CallError>| {
+        let respond = move |read: Result<ReplicaReply, CallError>| {
             incoming.reply.send_with(|buffer| match read {
                 Ok(reply) => {
                     buffer.put_u8(ANSWERED);
@@ -227,14 +227,14 @@ impl ReplicaReads {
         };
 
         if self.replication.storage().table_with_files(partition).is_none() {
-            return answer(self.read_now(partition, message, body));
+            return respond(self.read_now(partition, message, body));
         }
         let Ok(permit) = Arc::clone(&self.waiting_reads).try_acquire_owned() else {
-            return answer(Err(CallError::Overloaded));
+            return respond(Err(CallError::Overloaded));
         };
         let this = self.clone();
         crate::task::spawn(async move {
-            answer(this.read_local(partition, message, body).await);
+            respond(this.read_local(partition, message, body).await);
             drop(permit);
         });
     }

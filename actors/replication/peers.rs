@@ -59,11 +59,11 @@ impl Peers {
     ) -> Vec<&'a Member> {
         let counts =
             |member: &Member| snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(member.name()));
-        let answers = |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
+        let responses = |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
         let mut members: Vec<_> = snapshot
             .members
             .iter()
-            .filter(|member| member.info.weight > 0 || counts(member) || answers(member))
+            .filter(|member| member.info.weight > 0 || counts(member) || responses(member))
             .collect();
         members.sort_by_key(|member| !counts(member));
         members

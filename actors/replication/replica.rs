@@ -392,10 +392,10 @@ impl LocalReplica {
             }
 
             let announced = inner.standing.handle_request(from, &request, out);
-            let mut answer = inner.role.handle_request(now, &inner.config, request, actions);
-            inner.standing.handle_answered(now, announced, &answer.reply);
+            let mut response = inner.role.handle_request(now, &inner.config, request, actions);
+            inner.standing.handle_answered(now, announced, &response.reply);
 
-            if let CopyReply::StateSnapshot { header, .. } = &mut answer.reply {
+            if let CopyReply::StateSnapshot { header, .. } = &mut response.reply {
                 // The present state is newer than the last saved one, and it is committed too.
                 inner.apply_committed();
                 header.position = inner.applied.position();
@@ -404,10 +404,10 @@ impl LocalReplica {
 
             // The caller withholds the response only after this event, so `request_writes` can't see that a response is
             // waiting.
-            if answer.after.is_some() {
+            if response.after.is_some() {
                 out.disk_write = Some(true);
             }
-            answer
+            response
         })
     }
 
@@ -453,10 +453,10 @@ impl LocalReplica {
         }
 
         self.with(out, |inner, actions, out| {
-            let (installed, answer) = match &mut inner.role {
+            let (installed, response) = match &mut inner.role {
                 Role::Secondary(replica_log) => {
-                    let (installed, answer) = replica_log.handle_state_snapshot(header);
-                    (installed, Some(answer))
+                    let (installed, response) = replica_log.handle_state_snapshot(header);
+                    (installed, Some(response))
                 }
                 Role::Primary(primary) => {
                     let (installed, more) = primary.logic.handle_state_snapshot(now, header);
@@ -476,10 +476,10 @@ impl LocalReplica {
                 disk_state.handle_state_written(header.position, record, installed);
             }
 
-            if answer.as_ref().is_some_and(|answer| answer.after.is_some()) {
+            if response.as_ref().is_some_and(|response| response.after.is_some()) {
                 out.disk_write = Some(true);
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 

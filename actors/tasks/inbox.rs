@@ -81,7 +81,7 @@ pub(crate) struct TaskMessage {
 
 impl TaskMessage {
     pub(crate) fn answer(self, reply: Reply) {
-        self.tasks.handle_answer(self.sent, reply);
+        self.tasks.handle_response(self.sent, reply);
     }
 
     pub(crate) const fn message(&self) -> MessageId {
@@ -163,7 +163,7 @@ impl Tasks {
         })
     }
 
-    fn handle_answer(&self, sent: Sent, reply: Reply) {
+    fn handle_response(&self, sent: Sent, reply: Reply) {
         let is_passing = |err: &CallError| {
             err.is_safe_to_retry() || matches!(err, CallError::NoQuorum | CallError::Overloaded)
         };

@@ -195,8 +195,8 @@ mod tests {
         assert_eq!(bodies.len(), 4);
         assert_eq!(bodies[2], (3, Bytes::from_static(b"three")));
         assert!(ours.next().is_none());
-        let answer = Batch::open(theirs.next().expect("a quarter of the window was taken")).unwrap();
-        assert!(ours.handle_confirmed(answer.confirmed));
+        let response = Batch::open(theirs.next().expect("a quarter of the window was taken")).unwrap();
+        assert!(ours.handle_confirmed(response.confirmed));
         assert_eq!(ours.push(3, &[0; 90]), Ok(()));
     }
 

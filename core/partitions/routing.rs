@@ -115,14 +115,14 @@ impl RoutingTable {
     pub fn new(snapshot: &Snapshot) -> Self {
         // Calls to a silent member wait on the sender's node, so that their outcome isn't unknown if the member is
         // lost.
-        let answers: Vec<bool> =
+        let responses: Vec<bool> =
             snapshot.members.iter().map(|it| it.status.may_serve() && !snapshot.is_silent(it)).collect();
         let routes = |group: &GroupPlan| GroupRoutes {
             partitioner: group.spec.partitioner.clone(),
             routes: (group.assignments.iter())
                 .map(|a| {
                     let primary =
-                        a.copies.first().copied().filter(|at| answers[*at as usize]).unwrap_or(NO_PRIMARY);
+                        a.copies.first().copied().filter(|at| responses[*at as usize]).unwrap_or(NO_PRIMARY);
                     Route { primary, epoch: a.epoch }
                 })
                 .collect(),

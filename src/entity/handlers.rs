@@ -29,7 +29,7 @@ use super::effects::projections::{self, Projection};
 use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
 use super::indexes::{Declared, check_declarations};
-use super::kept_decoded::{AnswerFromCopy, answer_from_copy};
+use super::kept_decoded::{RespondFromCopy, respond_from_copy};
 use super::registration_error::RegistrationError;
 use super::schedules;
 use super::sending::Returned;
@@ -46,7 +46,7 @@ use crate::timers::Timers;
 const WAITING_QUERY: &str =
     "a query may await only the collections of its entity; use a handler for calls and timers";
 
-type AnswerQuery<E> = fn(&E, &[u8]) -> Reply;
+type RespondToQuery<E> = fn(&E, &[u8]) -> Reply;
 
 /// Runs a query that was called or sent by a release in which it is a handler.
 fn run_query<'a, E: EntityAsyncQuery<M>, M: Message>(
@@ -57,15 +57,15 @@ fn run_query<'a, E: EntityAsyncQuery<M>, M: Message>(
     Box::pin(async move {
         let message = read_message::<M>(&body)?;
         cx.scope.has_handler_begun = true;
-        let answer = entity.answer(message);
-        match answer.await {
+        let response = entity.answer(message);
+        match response.await {
             Ok(reply) => reply_to(M::name(), encode_named(&reply)),
             Err(err) => Err(cx.fail(err)),
         }
     })
 }
 
-fn answer_query<E: EntityAsyncQuery<M>, M: Message>(entity: &E, body: &[u8]) -> Reply {
+fn respond_to_query<E: EntityAsyncQuery<M>, M: Message>(entity: &E, body: &[u8]) -> Reply {
     match entity.answer(read_message::<M>(body)?).now_or_never() {
         Some(Ok(reply)) => reply_to(M::name(), encode_named(&reply)),
         Some(Err(reason)) => Err(reason.into_call_error()),
@@ -84,7 +84,7 @@ pub struct EntityHandlers<E> {
     effects: Vec<fn(NodeCell) -> EffectKind>,
     projections: Vec<ProjectionInfo>,
     pub(crate) indexes: Vec<Declared<E>>,
-    from_copy: Option<AnswerFromCopy<E>>,
+    from_copy: Option<RespondFromCopy<E>>,
     entity: PhantomData<fn(&mut E)>,
 }
 
@@ -106,7 +106,7 @@ impl<E: Entity> EntityHandlers<E> {
         E: EntityAsyncQuery<M>,
     {
         let handler = const { AnyHandler::new(&(run_query::<E, M> as RunHandler<E>)) };
-        let query = const { AnyHandler::new(&(answer_query::<E, M> as AnswerQuery<E>)) };
+        let query = const { AnyHandler::new(&(respond_to_query::<E, M> as RespondToQuery<E>)) };
         self.queries.add::<M>(handler, Some(query));
         self
     }
@@ -143,7 +143,7 @@ impl<E: Entity> EntityHandlers<E> {
     where
         E: Sync,
     {
-        self.from_copy = Some(answer_from_copy::<E>);
+        self.from_copy = Some(respond_from_copy::<E>);
         self
     }
 
@@ -339,7 +339,7 @@ fn empty_reply(result: Result<()>) -> Reply {
 struct TypedKind<E> {
     messages: Messages,
     indexes: Vec<Declared<E>>,
-    from_copy: Option<AnswerFromCopy<E>>,
+    from_copy: Option<RespondFromCopy<E>>,
     node: NodeCell,
 }
 
@@ -368,16 +368,16 @@ impl<E: Entity> EntityType for TypedKind<E> {
         table: &Table,
         copies: &DecodedStates,
     ) -> Reply {
-        let answer: AnswerQuery<E> = self.messages.query(E::KIND, query.message)?.get();
-        let Some(record) = stored else { return answer(&E::create(query.key), query.body) };
+        let respond: RespondToQuery<E> = self.messages.query(E::KIND, query.message)?.get();
+        let Some(record) = stored else { return respond(&E::create(query.key), query.body) };
 
         // A collection reads the table of one moment, so it can't be kept.
         if let Some(from_copy) = self.from_copy
             && state::collections_of(record).next().is_none()
         {
-            return from_copy(record, copies, &|state| answer(state, query.body));
+            return from_copy(record, copies, &|state| respond(state, query.body));
         }
-        answer(&state::read(record, table)?, query.body)
+        respond(&state::read(record, table)?, query.body)
     }
 
     fn handles(&self, message: MessageId) -> bool {

@@ -16,14 +16,14 @@ use super::state;
 use super::traits::Entity;
 use crate::collections::binding;
 
-/// [`answer_from_copy`] for a type that is `Sync`.
-pub(super) type AnswerFromCopy<E> = fn(&EntityRecord, &DecodedStates, &dyn Fn(&E) -> Reply) -> Reply;
+/// [`respond_from_copy`] for a type that is `Sync`.
+pub(super) type RespondFromCopy<E> = fn(&EntityRecord, &DecodedStates, &dyn Fn(&E) -> Reply) -> Reply;
 
 /// Runs a query on the copy of a state without collections.
-pub(super) fn answer_from_copy<E: Entity + Sync>(
+pub(super) fn respond_from_copy<E: Entity + Sync>(
     record: &EntityRecord,
     copies: &DecodedStates,
-    answer: &dyn Fn(&E) -> Reply,
+    respond: &dyn Fn(&E) -> Reply,
 ) -> Reply {
     let copy = match copies.get(record).and_then(|copy| copy.downcast::<E>().ok()) {
         Some(copy) => copy,
@@ -36,7 +36,7 @@ pub(super) fn answer_from_copy<E: Entity + Sync>(
     };
 
     // A panic may leave a lock of the copy poisoned.
-    let checked = catch_unwind(AssertUnwindSafe(|| answer_unless_changed(&*copy, answer)));
+    let checked = catch_unwind(AssertUnwindSafe(|| respond_unless_changed(&*copy, respond)));
     if let Ok(Some(reply)) = checked {
         return reply;
     }
@@ -53,12 +53,12 @@ pub(super) fn answer_from_copy<E: Entity + Sync>(
 }
 
 /// The check for a change costs much of what the copy saves, so only tests and debug builds make it.
-fn answer_unless_changed<E: Entity>(state: &E, answer: &dyn Fn(&E) -> Reply) -> Option<Reply> {
+fn respond_unless_changed<E: Entity>(state: &E, respond: &dyn Fn(&E) -> Reply) -> Option<Reply> {
     if !cfg!(debug_assertions) {
-        return Some(answer(state));
+        return Some(respond(state));
     }
     let encode = || binding::unread(|| encoding::encode(state).ok());
     let before = encode();
-    let reply = answer(state);
+    let reply = respond(state);
     (encode() == before).then_some(reply)
 }

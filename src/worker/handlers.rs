@@ -44,7 +44,7 @@ use crate::methods::describe_route;
 use crate::node::Application;
 
 /// Handles a message of one type without changing the worker.
-pub(super) type AnswerQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
+pub(super) type RespondToQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
 
 /// The messages that a worker handles. The builder passes this list to your closure:
 /// `.worker::<Carts>(|w| w.handles::<Add>())`.
@@ -86,7 +86,7 @@ impl<W: Worker> WorkerHandlers<W> {
         W: Query<M>,
     {
         let handler = const { AnyHandler::new(&(run_query::<W, M> as RunHandler<W>)) };
-        let query = const { AnyHandler::new(&(answer_query::<W, M> as AnswerQuery<W>)) };
+        let query = const { AnyHandler::new(&(respond_to_query::<W, M> as RespondToQuery<W>)) };
         self.table.add::<M>(handler, Some(query));
         self
     }
@@ -344,7 +344,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
         ends_with_caller: false,
         limit: None,
         handler: const { AnyHandler::new(&(run_read_parts::<W> as RunHandler<W>)) },
-        query: Some(const { AnyHandler::new(&(read_parts::<W> as AnswerQuery<W>)) }),
+        query: Some(const { AnyHandler::new(&(read_parts::<W> as RespondToQuery<W>)) }),
     };
 
     let writes = MessageEntry {
@@ -392,11 +392,11 @@ fn run_query<'a, W: Query<M>, M: Message>(
     input: Input<'a>,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(answer_query::<W, M>(worker, &cx.unknown, input.into_bytes(), encoding)))
+    Box::pin(ready(respond_to_query::<W, M>(worker, &cx.unknown, input.into_bytes(), encoding)))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "as all handlers take it")]
-fn answer_query<W: Query<M>, M: Message>(
+fn respond_to_query<W: Query<M>, M: Message>(
     worker: &W,
     _: &UnknownData,
     body: Bytes,

@@ -23,7 +23,7 @@ use tumen_core::table::Part;
 
 use super::context::Context;
 use super::handlers::{
-    AnswerQuery, PreparedKind, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start, prepare_kind,
+    RespondToQuery, PreparedKind, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start, prepare_kind,
 };
 use super::kv::values::Values;
 use super::merge::MergeFunction;
@@ -212,7 +212,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match find_message(&self.table, message) {
             Some(&MessageEntry { query: Some(query), encoding, .. }) => {
-                query.get::<AnswerQuery<W>>()(&self.worker, &self.unknown, body, encoding)
+                query.get::<RespondToQuery<W>>()(&self.worker, &self.unknown, body, encoding)
             }
             _ => Err(RejectReason::UnknownMessage(message).error(format!(
                 "{} does not answer messages of type {message} on a replica; send it to the primary",

@@ -113,8 +113,8 @@ async fn serve(
             install_snapshot(shared, &raft, rpc).await
         }
         Request::PreVote { last_log: last } => {
-            let (answer, answered) = oneshot::channel();
-            shared.cast(ConsensusMsg::PreVote { from: from.clone(), last_log: last, reply: answer });
+            let (reply, answered) = oneshot::channel();
+            shared.cast(ConsensusMsg::PreVote { from: from.clone(), last_log: last, reply });
             answered.await.map(Reply::PreVote).map_err(|_| VoterRejection::Idle)
         }
         Request::TakeLeadership => {

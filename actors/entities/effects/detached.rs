@@ -24,7 +24,7 @@ use crate::entities::replies::{encode_reply, malformed};
 /// reaches it.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(30);
 /// Interval at which the primary responds to the waiting reports.
-const ANSWER_EVERY: Duration = Duration::from_secs(1);
+const RESPOND_EVERY: Duration = Duration::from_secs(1);
 
 /// The body of [`REPORT`](tumen_core::entities::effects::REPORT).
 #[derive(Serialize, Deserialize)]
@@ -147,7 +147,7 @@ impl Detached {
                 false
             });
         }
-        (!self.attempts.is_empty()).then(|| *self.answer_at.get_or_insert(now + ANSWER_EVERY))
+        (!self.attempts.is_empty()).then(|| *self.answer_at.get_or_insert(now + RESPOND_EVERY))
     }
 }
 

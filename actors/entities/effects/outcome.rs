@@ -183,7 +183,7 @@ pub(super) fn of_attempt(
 
     messages.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
     Some(match (result, kind) {
-        (Ok(answer), _) => answering(partition, &effect, answer.as_ref()),
+        (Ok(response), _) => answering(partition, &effect, response.as_ref()),
         (Err(_), None) => of_interruption(&effect),
         (Err(EffectError::Failed(error)), Some(kind)) => {
             of_failure(partition, messages, kind, &effect, &error, details.as_deref(), next_pause)
@@ -311,26 +311,26 @@ fn giving_up(
     error: &EffectError,
     details: Option<&str>,
 ) -> Step {
-    let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
-        Ok(Ok(answer)) => answer,
+    let response = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
+        Ok(Ok(response)) => response,
         Ok(Err(reason)) => return of_rejection(partition, messages, effect, reason.to_string()),
         Err(panic) => return of_rejection(partition, messages, effect, format!("it panicked: {panic}")),
     };
 
     if !effect.is_cancelled() {
         kind.failures.fetch_add(1, Ordering::Relaxed);
-        if answer.is_none() {
+        if response.is_none() {
             return burying(partition, effect, with_details(&error.to_string(), details));
         }
     }
-    answering(partition, effect, answer.as_ref())
+    answering(partition, effect, response.as_ref())
 }
 
 /// Replaces the effect with its result in one entry. With two entries, a failover could leave no result, or two (O14).
-fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> Step {
+fn answering(partition: &Partition, effect: &Effect, response: Option<&Bytes>) -> Step {
     let mut moves = Moves { removed: [(MessageLocation::Inbox, effect.number)].into(), ..Moves::default() };
     if !effect.drops_result
-        && let Some(body) = answer
+        && let Some(body) = response
     {
         let durable_message = effect.letter();
         let name = &format!("{}{RESULT_SUFFIX}", durable_message.name);

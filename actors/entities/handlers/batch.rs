@@ -15,7 +15,7 @@ use super::activations::{Activation, Activations, Cause};
 use super::concurrency::{Lane, Lanes};
 use super::object::Object;
 use super::run::HandlerResult;
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::entities::kind::Trigger;
 use crate::entities::messages::store::{MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
@@ -167,17 +167,17 @@ impl HandlerBatch {
         // One lock covers the batch, so no handler may run until it is released.
         let mut log = partition.lock_log();
         for ended in &mut all {
-            let answer = ended
+            let response = ended
                 .request
                 .take()
-                .map(|EndedCall { delivery, reply }| Answer { delivery: *delivery, reply });
+                .map(|EndedCall { delivery, reply }| PendingReply { delivery: *delivery, reply });
             let changes = std::mem::take(&mut ended.changes);
             let logged = match ended.moves.take() {
-                None => log.finish(answer, changes),
+                None => log.finish(response, changes),
                 Some(moves) => {
                     let Activation { id, running, .. } = &active[ended.place];
 
-                    let entry = MessageEntry { answer, changes, moves: *moves, receiver: id, keys: None };
+                    let entry = MessageEntry { answer: response, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
                     if let (Err(reason), Some(Cause::Letter(message))) = (&logged, running) {
                         // Without this delay, the message would start again immediately, and the log would reject it

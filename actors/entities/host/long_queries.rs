@@ -14,7 +14,7 @@ use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::EntityHost;
 use crate::calls::delivery::turns::{Turn, TurnEntity};
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::entities::handlers::concurrency::WAITING_MAX;
 use crate::entities::replies::malformed;
 use crate::overload::threads::RunQueueId;
@@ -91,8 +91,8 @@ impl EntityHost {
         self.partition.supervised.actor_tracker().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
 
         match reply {
-            Some(reply) => self.partition.log.finish_reads(vec![Answer { delivery, reply }]),
-            None => self.reads.answer_from_files(&self.partition, vec![delivery]),
+            Some(reply) => self.partition.log.finish_reads(vec![PendingReply { delivery, reply }]),
+            None => self.reads.respond_from_files(&self.partition, vec![delivery]),
         }
     }
 }

@@ -74,7 +74,7 @@ impl EntityHost {
     pub(super) fn send_durable_messages(&mut self) -> Option<Instant> {
         let now = self.partition.now.instant;
         // This comes before the outbox sender, which starts the wait for the quorum.
-        let waits = self.waits.send_answers(&mut self.messages, now);
+        let waits = self.waits.send_responses(&mut self.messages, now);
         self.alarm.set(waits);
 
         let is_waiting_for_log = self.may_begin_work() && !self.messages.is_ready();

@@ -16,7 +16,7 @@ use tumen_core::table::Row;
 
 use super::EntityHost;
 use super::restores::{Restoring, replaced_records};
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::codec;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::index_functions;
@@ -94,14 +94,14 @@ impl EntityHost {
             return delivery.reply(reply);
         }
 
-        let answer = Some(Answer { delivery, reply });
+        let response = Some(PendingReply { delivery, reply });
         if dropped.is_empty() {
             // The reply waits until the entries before it are committed.
-            return drop(self.partition.lock_log().finish(answer, Default::default()));
+            return drop(self.partition.lock_log().finish(response, Default::default()));
         }
 
         // The reply shares its entry with the deletions, so a retry after a failover learns what was dropped.
-        let entry = MessageEntry { answer, moves: self.dropping(&dropped), ..MessageEntry::default() };
+        let entry = MessageEntry { answer: response, moves: self.dropping(&dropped), ..MessageEntry::default() };
         let logged = self.messages.log(&mut self.partition.lock_log(), entry);
         if logged.is_ok() {
             self.handle_dropped(&dropped);

@@ -20,7 +20,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::orders;
 use super::{EntityHost, restores};
-use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
+use crate::calls::delivery::{PendingReply, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
 use crate::entities::handlers::batch::BATCH_LEN;
@@ -130,13 +130,13 @@ impl EntityHost {
                     self.partition.log.handle_session_request(delivery);
                 }
                 (Ok(()), _) => match self.handle_read(&delivery) {
-                    Some(reply) => reads.push(Answer { delivery, reply }),
+                    Some(reply) => reads.push(PendingReply { delivery, reply }),
                     None => for_files.push(delivery),
                 },
             }
         }
 
-        self.reads.answer_from_files(&self.partition, for_files);
+        self.reads.respond_from_files(&self.partition, for_files);
         self.partition.log.finish_reads(reads);
 
         if has_only_durable_messages && self.mailboxes.has_waiting() {
@@ -185,7 +185,7 @@ impl EntityHost {
             let mut is_answered = replies.iter().map(Option::is_some);
             let mut for_files: Vec<_> = batch.extract_if(.., |_| is_answered.next() == Some(false)).collect();
             for_files.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
-            self.reads.answer_from_files(&self.partition, for_files);
+            self.reads.respond_from_files(&self.partition, for_files);
             self.alarm.wake();
         }
 
@@ -193,8 +193,8 @@ impl EntityHost {
         // The lease is checked after the values were read, so no later primary can have changed them before (L10).
         let Some(position) = log.confirm_reads() else {
             batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
-            let answers = batch.into_iter().zip(replies).map(|(delivery, reply)| Answer { delivery, reply });
-            log.finish_reads(answers.collect());
+            let responses = batch.into_iter().zip(replies).map(|(delivery, reply)| PendingReply { delivery, reply });
+            log.finish_reads(responses.collect());
             return log.flush();
         };
 
@@ -252,12 +252,12 @@ impl EntityHost {
         let now = self.partition.now.instant;
         let records = &mut self.partition.records;
         match finished {
-            Finished::Answers(answers) => {
-                for failed in answers.iter().filter(|it| it.delivery.message == QUERY && it.reply.is_err()) {
+            Finished::Answers(responses) => {
+                for failed in responses.iter().filter(|it| it.delivery.message == QUERY && it.reply.is_err()) {
                     let query = Envelope::decode(&failed.delivery.body);
                     records.check_readable(query.and_then(|it| records.table().entity(it.id).ok()?).as_ref());
                 }
-                self.partition.log.finish_reads(answers);
+                self.partition.log.finish_reads(responses);
             }
             Finished::Prefetched(delivery) if matches!(delivery.message, WAIT | WATCH | QUERY_FOR_WATCH) => {
                 self.handle_cached(*delivery);

@@ -17,7 +17,7 @@ use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{Payload, Row, collections};
 
 use super::EntityHost;
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::handlers::activations::Activations;
@@ -115,11 +115,11 @@ impl EntityHost {
         if let Err(outcome) = log.begin(&mut delivery) {
             return delivery.send_outcome(outcome);
         }
-        let answer = Some(Answer { delivery, reply: Ok(reply) });
+        let response = Some(PendingReply { delivery, reply: Ok(reply) });
         let logged = if moves == Moves::default() {
-            log.finish(answer, changes)
+            log.finish(response, changes)
         } else {
-            self.messages.log(&mut log, MessageEntry { answer, changes, moves, receiver: PREFIX, keys: None })
+            self.messages.log(&mut log, MessageEntry { answer: response, changes, moves, receiver: PREFIX, keys: None })
         };
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);

@@ -28,7 +28,7 @@ use self::maintained::{Comparison, Maintained, Round, Sample};
 use super::changes::IndexChanges;
 use super::index::Index;
 use crate::alarm::Alarm;
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::compat::indexes::serves_older_caller;
 use crate::entities::kind::EntityKind;
 use crate::entities::partition::Partition;
@@ -169,14 +169,14 @@ impl Indexes {
         partition: &Partition,
         reads: &Reads,
         delivery: Delivery,
-    ) -> Option<Answer> {
+    ) -> Option<PendingReply> {
         let Ok(find) = codec::decode_body::<Find>(&delivery.body) else {
-            return Some(Answer { delivery, reply: Err(malformed()) });
+            return Some(PendingReply { delivery, reply: Err(malformed()) });
         };
         let (place, ready) = match self.admit(partition, find.index) {
             Ok(admitted) => admitted,
             Err(unready) => {
-                return Some(Answer { delivery, reply: unready.and_then(|it| encode_reply(&it)) });
+                return Some(PendingReply { delivery, reply: unready.and_then(|it| encode_reply(&it)) });
             }
         };
 
@@ -184,7 +184,7 @@ impl Indexes {
         if find.wanted != Wanted::Count
             && let Some(reply) = from_caches(|| index.find(partition.records.table(), &find, &ready))
         {
-            return Some(Answer { delivery, reply });
+            return Some(PendingReply { delivery, reply });
         }
         let index = index.clone();
         reads.answer_later(delivery, move |table| index.find(table, &find, &ready));
@@ -192,9 +192,9 @@ impl Indexes {
     }
 
     /// Starts a [`Check`], or rejects it.
-    pub(crate) fn handle_check(&mut self, partition: &Partition, delivery: Delivery) -> Option<Answer> {
+    pub(crate) fn handle_check(&mut self, partition: &Partition, delivery: Delivery) -> Option<PendingReply> {
         let Ok(Check { index, after }) = codec::decode_body(&delivery.body) else {
-            return Some(Answer { delivery, reply: Err(malformed()) });
+            return Some(PendingReply { delivery, reply: Err(malformed()) });
         };
         let reply = match self.admit(partition, index) {
             Ok(_) if self.jobs.len() >= JOBS_MAX => Err(CallError::Overloaded),
@@ -207,7 +207,7 @@ impl Indexes {
             }
             Err(unready) => unready.and_then(|_| encode_reply(&None::<Checked>)),
         };
-        Some(Answer { delivery, reply })
+        Some(PendingReply { delivery, reply })
     }
 
     /// If the index is ready, returns its position and progress. Otherwise returns its report, or an error that makes
@@ -273,8 +273,8 @@ impl Indexes {
             }
             Step::Sampled { place, comparison } => self.all[place].end_sample(partition, comparison),
             Step::Checked { place, comparison, delivery } => {
-                let reply = self.answer_check(partition, place, comparison);
-                return partition.log.finish_reads(vec![Answer { delivery: *delivery, reply }]);
+                let reply = self.respond_to_check(partition, place, comparison);
+                return partition.log.finish_reads(vec![PendingReply { delivery: *delivery, reply }]);
             }
             Step::Distrusted(distrusted) => self.await_difference(distrusted),
             Step::Retry => self.all.iter_mut().for_each(|it| it.is_paused = false),
@@ -282,7 +282,7 @@ impl Indexes {
         self.plan(partition);
     }
 
-    fn answer_check(&self, partition: &Partition, place: usize, comparison: Comparison) -> Reply {
+    fn respond_to_check(&self, partition: &Partition, place: usize, comparison: Comparison) -> Reply {
         let checked = self.all[place].conclude(partition, comparison);
         encode_reply(&checked.map_err(|err| refused(err.to_string()))?)
     }
@@ -305,7 +305,7 @@ impl Indexes {
                 let sample = maintained.compare(partition, None);
                 self.jobs.push(sample.map(move |comparison| Step::Sampled { place, comparison }).boxed());
             }
-            maintained.count(!is_open || !maintained.may_answer(partition));
+            maintained.count(!is_open || !maintained.may_respond(partition));
         }
 
         let may_run = |it: &Maintained| is_open && it.sample == Sample::Passed && !it.is_paused;

@@ -9,7 +9,7 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::sorting::SharedSort;
 
 use super::store::{MessageStore, letters};
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::codec;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::Reads;
@@ -37,7 +37,7 @@ pub(crate) fn handle_list(partition: &Partition, messages: &MessageStore, reads:
     }
     partition
         .log
-        .finish_reads(vec![Answer { delivery, reply: list_failing(messages, after, limit as usize) }]);
+        .finish_reads(vec![PendingReply { delivery, reply: list_failing(messages, after, limit as usize) }]);
 }
 
 fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) -> Reply {

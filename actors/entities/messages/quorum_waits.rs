@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::cluster::LeaseGuard;
 use crate::replication::WorkerLog;
 
@@ -23,7 +23,7 @@ pub(crate) struct QuorumWaits {
     /// In the order of the log.
     waits: VecDeque<Wait>,
     /// Replies that depend on the present end of the log.
-    fresh: Vec<Answer>,
+    fresh: Vec<PendingReply>,
     /// Number of all replies.
     held: usize,
     /// True if something waits for the present end of the log.
@@ -33,7 +33,7 @@ pub(crate) struct QuorumWaits {
 struct Wait {
     end: u64,
     reached: oneshot::Receiver<()>,
-    replies: Vec<Answer>,
+    replies: Vec<PendingReply>,
 }
 
 impl QuorumWaits {
@@ -42,7 +42,7 @@ impl QuorumWaits {
         if self.held >= HELD_MAX {
             return delivery.reply(Err(CallError::Overloaded));
         }
-        self.fresh.push(Answer { delivery, reply });
+        self.fresh.push(PendingReply { delivery, reply });
         self.held += 1;
         self.is_wanted = true;
     }
@@ -76,7 +76,7 @@ impl QuorumWaits {
             // The values were taken first, and the lease is checked afterwards (L10).
             if ended.is_ok() && lease.is_open() {
                 self.held -= replies.len();
-                replies.into_iter().for_each(|Answer { delivery, reply }| delivery.reply(reply));
+                replies.into_iter().for_each(|PendingReply { delivery, reply }| delivery.reply(reply));
             } else {
                 self.refuse(replies);
             }
@@ -85,7 +85,7 @@ impl QuorumWaits {
     }
 
     /// Fails these requests with `NotReady`. All of them are safe to retry.
-    fn refuse(&mut self, replies: Vec<Answer>) {
+    fn refuse(&mut self, replies: Vec<PendingReply>) {
         self.held -= replies.len();
         // The outbox may depend on the same wait, and its messages would never be sent without a new wait.
         self.is_wanted = true;

@@ -17,7 +17,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 
 use super::quorum_waits::QuorumWaits;
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::calls::export_parts::with_id;
 use crate::entities::kind::EntityKinds;
 use crate::entities::partition::Partition;
@@ -39,7 +39,7 @@ const LAG_MAX: u64 = 4096;
 /// A log entry that adds, moves or removes sent messages.
 #[derive(Default)]
 pub(crate) struct MessageEntry<'a> {
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<PendingReply>,
     /// The entry's other changes. They must leave space for the moves.
     pub(crate) changes: Changes,
     pub(crate) moves: Moves,
@@ -306,13 +306,13 @@ impl MessageStore {
             delivery.send_outcome(outcome);
             return false;
         }
-        let answer = Some(Answer { delivery, reply: Ok(Bytes::new()) });
-        self.log(&mut log, MessageEntry { answer, ..entry }).is_ok()
+        let response = Some(PendingReply { delivery, reply: Ok(Bytes::new()) });
+        self.log(&mut log, MessageEntry { answer: response, ..entry }).is_ok()
     }
 
     /// Like [`LockedLog::finish`], for an entry that also moves messages.
     pub(crate) fn log(&mut self, log: &mut LockedLog<'_>, entry: MessageEntry<'_>) -> Result<(), CallError> {
-        let MessageEntry { answer, mut changes, moves, receiver, keys } = entry;
+        let MessageEntry { answer: response, mut changes, moves, receiver, keys } = entry;
         // Messages are numbered by their entry's position, which is known only under the lock (O3).
         let first = Number::first_at(log.next_position());
         for change in moves.changes(first) {
@@ -320,7 +320,7 @@ impl MessageStore {
         }
         // Log first and update memory afterwards, so that a rejected entry changes nothing here.
         match keys {
-            None => log.finish(answer, changes)?,
+            None => log.finish(response, changes)?,
             Some(keys) => log.append_with_keys(changes, keys)?,
         }
 

@@ -9,7 +9,7 @@ use crate::entities::kind::EntityKind;
 use crate::entities::kind::index_functions::values_of;
 
 /// Derives the values from the record that `query` reads, so no write can come between the two.
-pub(super) fn answer_if_matching(
+pub(super) fn respond_if_matching(
     kind: &EntityKind,
     found_by: FoundBy<'_>,
     stored: Option<&EntityRecord>,

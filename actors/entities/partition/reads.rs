@@ -21,7 +21,7 @@ use super::reminder_windows::Fetched;
 use super::unreadable::UnreadableEntities;
 use crate::alarm::Alarm;
 use crate::call_chain;
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::{PendingReply, Delivery};
 use crate::table::{Table, TableError};
 
 /// Number of records that one job reads. They share one hand-off to a reader thread.
@@ -50,7 +50,7 @@ pub(crate) struct Loaded {
 /// The result of a job.
 pub(crate) enum Finished {
     /// Replies to requests that only read.
-    Answers(Vec<Answer>),
+    Answers(Vec<PendingReply>),
     /// The rows that this request needs are in the caches.
     Prefetched(Box<Delivery>),
     /// Records of entities that are being activated.
@@ -116,11 +116,11 @@ impl Reads {
         if self.jobs.len() >= JOBS_MAX {
             return delivery.reply(Err(CallError::Overloaded));
         }
-        self.start_then(job, |reply| Finished::Answers(vec![Answer { delivery, reply }]));
+        self.start_then(job, |reply| Finished::Answers(vec![PendingReply { delivery, reply }]));
     }
 
     /// Handles queries and export requests that may have to read files.
-    pub(crate) fn answer_from_files(&self, partition: &Partition, mut requests: Vec<Delivery>) {
+    pub(crate) fn respond_from_files(&self, partition: &Partition, mut requests: Vec<Delivery>) {
         while !requests.is_empty() {
             let group = requests.split_off(requests.len().saturating_sub(READ_TOGETHER));
             // Each of these jobs holds a whole group of requests.
@@ -136,17 +136,17 @@ impl Reads {
                 .iter()
                 .map(|delivery| (delivery.message, delivery.body.clone(), delivery.callers.clone()))
                 .collect();
-            let answer = move |(message, body, callers): (_, Bytes, _)| match message {
+            let respond = move |(message, body, callers): (_, Bytes, _)| match message {
                 EXPORT => exports.handle(now, &store.table, &body),
                 _ => call_chain::answering(&callers, || store.query_beside_handlers(message, body)),
             };
 
             self.start_then(
-                move |_| bodies.into_iter().map(answer).collect(),
+                move |_| bodies.into_iter().map(respond).collect(),
                 |replies: Vec<Reply>| {
-                    let answers =
-                        group.into_iter().zip(replies).map(|(delivery, reply)| Answer { delivery, reply });
-                    Finished::Answers(answers.collect())
+                    let responses =
+                        group.into_iter().zip(replies).map(|(delivery, reply)| PendingReply { delivery, reply });
+                    Finished::Answers(responses.collect())
                 },
             );
         }

@@ -118,14 +118,14 @@ impl Records {
                 let Some(query) = query else { return Some(Err(malformed())) };
                 call_chain::answering(&delivery.callers, || match stored {
                     Some(stored) => Some(self.answer(query, stored.as_ref())),
-                    None => self.answer_from_caches(query),
+                    None => self.respond_from_caches(query),
                 })
             }));
         }
         replies
     }
 
-    fn answer_from_caches(&self, query: &Envelope<'_>) -> Option<Reply> {
+    fn respond_from_caches(&self, query: &Envelope<'_>) -> Option<Reply> {
         let stored = from_caches(|| self.table().entity(query.id))?.ok()?;
         let reply = from_caches(|| self.store.answer(query, stored.as_ref()))?;
         Some(reply.inspect_err(|_| self.check_readable(stored.as_ref())))

@@ -29,7 +29,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{HandlerKind, ActorName};
 use tumen_core::table::Part;
 
-use super::index_queries::answer_if_matching;
+use super::index_queries::respond_if_matching;
 use crate::caller::changes;
 use crate::calls::{
     ChangeBuffer, Kinds, MachineError, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
@@ -98,7 +98,7 @@ impl EntityStore {
         let kind = self.kinds.get(query.kind)?;
         if let Some((found_by, body)) = FoundBy::split(query.body) {
             let run = || self.run_query(&*kind.code, &Envelope { body, ..*query }, stored);
-            return answer_if_matching(kind, found_by, stored, &run);
+            return respond_if_matching(kind, found_by, stored, &run);
         }
         let body = condition::check(query.body, stored.is_some())?;
         self.run_query(&*kind.code, &Envelope { body, ..*query }, stored)
@@ -106,17 +106,17 @@ impl EntityStore {
 
     fn run_query(&self, code: &dyn EntityType, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let copies = &self.kinds.per_node.decoded_states;
-        let answer = || table::blocking(|| code.query(query, stored, &self.table, copies));
+        let respond = || table::blocking(|| code.query(query, stored, &self.table, copies));
         let actor_tracker = self.kinds.per_node.actor_tracker.get();
         let handler_kind = HandlerKind::Message(query.message);
         let entity = || ActorName::entity(query.id);
 
         let noted = || {
             let Some(crashes) = actor_tracker.map(ActorTracker::crashes).filter(|it| it.is_alert()) else {
-                return answer();
+                return respond();
             };
             let work = Work::of_entity(query.id, handler_kind, fingerprint(query.body));
-            crashes.run(&work, answer).map_err(|reason| refused(reason.to_string()))?
+            crashes.run(&work, respond).map_err(|reason| refused(reason.to_string()))?
         };
 
         let usage = actor_tracker.map(ActorTracker::usage);

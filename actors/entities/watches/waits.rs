@@ -33,7 +33,7 @@ const WAIT_LEN: usize = 512;
 const QUESTIONS_MAX: usize = 4096;
 /// Maximum length of the results that a subscription buffers, in bytes. If there are more, their readers have to ask
 /// again.
-const ANSWERS_LEN_MAX: usize = 2 << 20;
+const RESPONSES_LEN_MAX: usize = 2 << 20;
 /// A request to collect results waits for one to two times this duration, and then returns none.
 const COLLECT_FOR: Duration = Duration::from_secs(2);
 /// A subscription is closed if its node has sent no request for this long.
@@ -122,8 +122,8 @@ impl Waits {
         if is_query && was_stored && !is_stored {
             return Err(deleted());
         }
-        if let Some(answer) = asked.answer(&partition.records.store)? {
-            return Ok(Accepted::Answered(answer));
+        if let Some(response) = asked.answer(&partition.records.store)? {
+            return Ok(Accepted::Answered(response));
         }
         if is_query {
             // Check for a cycle: the entity can't change while its own handler is waiting for this query.
@@ -191,22 +191,22 @@ impl Waits {
         let is_restoring = partition.lease_guard.restore_pause().blocks_calls();
 
         groups.retain(|group| {
-            let answer = match group.asked.question {
+            let response = match group.asked.question {
                 _ if is_restoring => None,
                 Question::Query(_) if is_deleted => Some(Err(deleted())),
                 // The other entities of the partition must not wait for the disk.
                 _ => match from_caches(|| group.asked.answer(&partition.records.store)) {
                     Some(Ok(None)) => return true,
-                    answer => answer.and_then(Result::transpose),
+                    response => response.and_then(Result::transpose),
                 },
             };
             // Every node that uses subscriptions can read tagged fields.
-            let answer = answer.map(|reply| reply.map_err(|error| error.for_peer(true)));
+            let response = response.map(|reply| reply.map_err(|error| error.for_peer(true)));
 
             let waits: Vec<_> = group.waits.iter().copied().collect();
             for of_line in waits.chunk_by(|one, other| one.0 == other.0) {
                 if let Some(line) = self.lines.get_mut(&of_line[0].0) {
-                    line.end_waits(of_line.iter().map(|(_, number)| *number).collect(), answer.clone());
+                    line.end_waits(of_line.iter().map(|(_, number)| *number).collect(), response.clone());
                 }
             }
             self.has_answers = true;
@@ -218,11 +218,11 @@ impl Waits {
     }
 
     /// Sends the results, each once a write quorum has its change. Returns when to call this again.
-    pub(crate) fn send_answers(&mut self, messages: &mut MessageStore, now: Instant) -> Option<Instant> {
+    pub(crate) fn send_responses(&mut self, messages: &mut MessageStore, now: Instant) -> Option<Instant> {
         let is_sweep = self.sweep_at.take_if(|at| *at <= now).is_some();
         if std::mem::take(&mut self.has_answers) || is_sweep {
             for line in self.lines.values_mut() {
-                line.send_answers(messages, now);
+                line.send_responses(messages, now);
             }
         }
 
@@ -279,26 +279,26 @@ impl WaitChannel {
     }
 
     /// Completes these waits. If there is no result, their readers ask again.
-    fn end_waits(&mut self, numbers: Vec<u64>, answer: Option<Reply>) {
+    fn end_waits(&mut self, numbers: Vec<u64>, response: Option<Reply>) {
         for number in &numbers {
             self.parked.remove(number);
         }
 
-        let len = match &answer {
+        let len = match &response {
             Some(Ok(body)) => body.len(),
             Some(Err(error)) => error.failure().map_or(0, |failure| failure.text.len()),
             None => 0,
         };
-        match answer {
-            Some(answer) if self.answers_len + len <= ANSWERS_LEN_MAX => {
+        match response {
+            Some(response) if self.answers_len + len <= RESPONSES_LEN_MAX => {
                 self.answers_len += len;
-                self.collected.answers.push((numbers, answer));
+                self.collected.answers.push((numbers, response));
             }
             _ => self.collected.again.extend(numbers),
         }
     }
 
-    fn send_answers(&mut self, messages: &mut MessageStore, now: Instant) {
+    fn send_responses(&mut self, messages: &mut MessageStore, now: Instant) {
         let has_answers = !self.collected.is_empty();
         if !has_answers && now < self.requested_at + COLLECT_FOR {
             return;

@@ -38,13 +38,13 @@ impl RollCall {
         }
 
         tracing::info!(%directory, "directory may have lost entries, its children start once their previous instances have stopped");
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for member in snapshot.servers() {
             if member.info.has(Feature::Singletons) {
-                answers.push(self.ask(member.id(), fence, era));
+                responses.push(self.ask(member.id(), fence, era));
             }
         }
-        let vacated = task::join_all(answers).await.into_iter().flatten().collect();
+        let vacated = task::join_all(responses).await.into_iter().flatten().collect();
 
         let request = Request::Reopen { key: key.clone(), era, vacated };
         while !has_reopened() {
@@ -59,7 +59,7 @@ impl RollCall {
     async fn ask(&self, node: &NodeBoot, fence: Fence, era: Era) -> Option<NodeBoot> {
         while self.peers.table.is_member(node) {
             let reply = if *node == self.peers.me {
-                Some(self.peers.answer_roll_call(fence, era))
+                Some(self.peers.respond_to_roll_call(fence, era))
             } else {
                 self.peers.send(&node.node, &PeerRequest::RollCall { boot: node.boot, fence, era }).await
             };

@@ -499,7 +499,7 @@ impl Messenger {
                     buffer.put_slice(&parcel.body);
                 };
                 let within = parcel.deadline.saturating_duration_since(Instant::now());
-                let done = |answer| on_end(AttemptResult::of_request(answer));
+                let done = |response| on_end(AttemptResult::of_request(response));
                 self.shared.transport.request(&holder.node.node, Service::Application, within, encode, done);
             }
         }
@@ -857,9 +857,9 @@ impl AttemptResult {
         Self { reply: Err(err), cause: Some(cause) }
     }
 
-    fn of_request(answer: Result<Bytes, LaneError>) -> Self {
-        match answer {
-            Ok(answer) => Self::of(delivery::decode(answer).into_reply()),
+    fn of_request(response: Result<Bytes, LaneError>) -> Self {
+        match response {
+            Ok(response) => Self::of(delivery::decode(response).into_reply()),
             Err(error @ LaneError::Timeout) => Self::lost(call_error_of(&error), DropReason::Expired),
             Err(error) => Self::lost(call_error_of(&error), DropReason::NodeLost),
         }

@@ -285,7 +285,7 @@ impl PeerRequests {
                 PeerReply::LostHandovers(lost.keys().cloned().collect())
             }
             PeerRequest::RollCall { boot, .. } if boot != self.me.boot => PeerReply::NotYet,
-            PeerRequest::RollCall { fence, era, .. } => self.answer_roll_call(fence, era),
+            PeerRequest::RollCall { fence, era, .. } => self.respond_to_roll_call(fence, era),
             PeerRequest::MonitorActor { boot, .. } if boot != self.me.boot => {
                 PeerReply::ActorEnded(Some(Reason::NodeDown))
             }
@@ -298,11 +298,11 @@ impl PeerRequests {
         }
     }
 
-    pub(crate) fn answer_roll_call(&self, fence: Fence, era: Era) -> PeerReply {
+    pub(crate) fn respond_to_roll_call(&self, fence: Fence, era: Era) -> PeerReply {
         // Check the pending claims second, because claims are marked as pending before the running children get the new
         // era.
-        let answer = self.running_children.lock().handle_roll_call(fence.partition, era, fence.epoch);
-        match answer {
+        let response = self.running_children.lock().handle_roll_call(fence.partition, era, fence.epoch);
+        match response {
             Some(is_vacated) if !self.reclaims.has_pending_in(fence.partition) => {
                 PeerReply::Present { is_vacated }
             }
@@ -346,16 +346,16 @@ impl Serve for PeerRequests {
             // Spawning is safe: the task finishes in bounded time, and the data lane limits the number of open
             // requests.
             task::spawn(async move {
-                let answer = if fits(&this) {
-                    let answer = this.handle_request(request).await;
-                    if fits(&this) { Some(answer) } else { None }
+                let response = if fits(&this) {
+                    let response = this.handle_request(request).await;
+                    if fits(&this) { Some(response) } else { None }
                 } else {
                     tokio::time::sleep(OTHER_CLUSTER_DELAY).await;
                     None
                 };
-                let answer = answer.unwrap_or(PeerReply::NotYet);
+                let response = response.unwrap_or(PeerReply::NotYet);
 
-                match codec::try_pack(&answer, REPLY_LEN_MAX) {
+                match codec::try_pack(&response, REPLY_LEN_MAX) {
                     Ok(frame) => reply.send(&frame),
                     Err(error) => {
                         tracing::error!(%error, "directory reply is too long, not sent");

@@ -26,7 +26,7 @@ use crate::node::arbiter::consent::ConsentGate;
 use crate::node::arbiter::record::Arbitration;
 use crate::node::configuration::cluster_config::ClusterConfig;
 use crate::node::configuration::settings::Settings;
-use crate::node::consensus::leader_requests::{LeaderRequests, LocalAnswers};
+use crate::node::consensus::leader_requests::{LeaderRequests, LocalResponder};
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::membership::cluster_identity::ClusterIdentity;
@@ -358,7 +358,7 @@ fn leader_requests(
     view: &Arc<ClusterView>,
     consent: Option<ConsentGate>,
 ) -> LeaderRequests {
-    let local = LocalAnswers {
+    let local = LocalResponder {
         consent: consent.map(Arc::new),
         transport: transport.clone(),
         coordinator: runtime.ports.coordinator.clone(),

@@ -251,7 +251,7 @@ impl ClusterConfig {
             return self.commit_write(write.clone(), deadline).await;
         }
         match self.send_request(&to, &ConfigRequest::Write(write.clone()), deadline).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) if error.maybe_delivered() => ConfigReply::Unknown,
             Err(_) => ConfigReply::NotLeader(None),
         }

@@ -46,14 +46,14 @@ pub enum LeaderRequestError {
 
 /// Sends requests to the leader and to other nodes.
 pub(crate) struct LeaderRequests {
-    pub(crate) local: LocalAnswers,
+    pub(crate) local: LocalResponder,
     pub(crate) transport: Transport,
     pub(crate) view: Arc<ClusterView>,
 }
 
 /// Handles requests on this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct LocalAnswers {
+pub(crate) struct LocalResponder {
     /// `None` without an arbiter.
     pub(crate) consent: Option<Arc<ConsentGate>>,
     pub(crate) coordinator: ActorPort<AssignmentCoordinatorMsg>,
@@ -130,7 +130,7 @@ impl LeaderRequests {
             };
 
             match reply {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(AskError::NotLeader { leader }) => hint = leader,
                 Err(error) => return Err(error.into()),
             }
@@ -161,7 +161,7 @@ impl LeaderRequests {
     }
 }
 
-impl LocalAnswers {
+impl LocalResponder {
     /// Passes a request to this node's own coordinator. `cluster` is the requester's, or `None` if it knows none yet.
     async fn handle(
         &self,
@@ -173,8 +173,8 @@ impl LocalAnswers {
             // Reject requests from another cluster, whose snapshot versions could happen to match this cluster's.
             return Ok(Err(AskError::NotLeader { leader: None }));
         }
-        let mut request = match self.answer_as_primary(request).await {
-            Ok(answer) => return Ok(Ok(answer)),
+        let mut request = match self.respond_as_primary(request).await {
+            Ok(response) => return Ok(Ok(response)),
             Err(request) => request,
         };
         if let Some(consent) = &self.consent
@@ -198,7 +198,7 @@ impl LocalAnswers {
 
     /// Handles a request that is meant for a partition's primary, or for the node itself. Returns any other request to
     /// the caller.
-    async fn answer_as_primary(&self, request: ClusterRequest) -> Result<ClusterReply, ClusterRequest> {
+    async fn respond_as_primary(&self, request: ClusterRequest) -> Result<ClusterReply, ClusterRequest> {
         let snapshot = self.snapshots.newest();
         match request {
             ClusterRequest::Report { partition } => {
@@ -250,7 +250,7 @@ pub(crate) async fn send_request(
     })
 }
 
-impl Serve for LocalAnswers {
+impl Serve for LocalResponder {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
         for incoming in batch.drain(..) {
             let (cluster, request): (Option<ClusterId>, ClusterRequest) =

@@ -23,7 +23,7 @@ impl PartitionWorker {
     pub(super) fn hold(&self, state: &mut PartitionWorkerState, mut batch: Vec<Delivery>) {
         // Handle session requests right away, because the client sessions belong to all kinds in the partition.
         let about_sessions = batch.extract_if(.., |delivery| delivery.is_session_request()).collect();
-        self.answer_without_instance(state, about_sessions);
+        self.respond_without_instance(state, about_sessions);
         if state.held.is_empty() {
             state.review_at = Instant::now() + REVIEW_EVERY;
         }
@@ -49,7 +49,7 @@ impl PartitionWorker {
             if !due.is_empty() && self.lease_guard.is_open() {
                 self.report_delay(state);
             }
-            self.answer_without_instance(state, due);
+            self.respond_without_instance(state, due);
         }
         state.alarm.set(Some(state.review_at));
     }
@@ -57,10 +57,10 @@ impl PartitionWorker {
     /// Responds to all waiting messages.
     pub(super) fn return_held(&self, state: &mut PartitionWorkerState) {
         let held = std::mem::take(&mut state.held);
-        self.answer_without_instance(state, held);
+        self.respond_without_instance(state, held);
     }
 
-    fn answer_without_instance(&self, state: &PartitionWorkerState, batch: Vec<Delivery>) {
+    fn respond_without_instance(&self, state: &PartitionWorkerState, batch: Vec<Delivery>) {
         self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
         if batch.is_empty() {
             return;

@@ -49,7 +49,7 @@ use crate::transport::Deadline;
 use crate::usage::Limit;
 
 /// Timeout for the response to one cast.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(3600);
 /// Delays after a cast was rejected.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
@@ -109,7 +109,7 @@ impl Cast {
     }
 
     const fn options(&self) -> CallOptions {
-        CallOptions { within: ANSWER_WITHIN, idempotent: self.is_idempotent, idempotency_key: None }
+        CallOptions { within: RESPONSE_WITHIN, idempotent: self.is_idempotent, idempotency_key: None }
     }
 }
 

@@ -182,7 +182,7 @@ impl Router {
             return None;
         }
         if delivery.message == DESCRIBE {
-            let reply = self.answer_describe(&delivery.body);
+            let reply = self.respond_to_describe(&delivery.body);
             delivery.reply(reply);
             return None;
         }

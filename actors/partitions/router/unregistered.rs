@@ -173,7 +173,7 @@ impl Router {
     }
 
     /// Handles [`DESCRIBE`].
-    pub(super) fn answer_describe(&self, body: &Bytes) -> Reply {
+    pub(super) fn respond_to_describe(&self, body: &Bytes) -> Reply {
         let kinds = &self.shared.kinds.users;
         let message = codec::decode(body, codec::FRAME_LEN_MAX).ok().map(MessageId);
         let kind = message.and_then(|message| kinds.iter().nth(kinds.index_for(message)?));

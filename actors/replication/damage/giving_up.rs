@@ -30,7 +30,7 @@ use crate::table::{Table, TableError};
 use crate::task;
 
 /// Timeout for a node's response. The node keeps working after the timeout.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum wait for the end of another repair.
 const TURN_WITHIN: Duration = Duration::from_secs(10);
 
@@ -65,11 +65,11 @@ impl Repairs {
         partition: PartitionId,
     ) -> Result<Vec<String>, RowsNotAbandoned> {
         let Some(Decider { node, .. }) = self.find_decider(partition).await? else { return Ok(Vec::new()) };
-        let answer = self
+        let response = self
             .ask_for_lost_rows(&node, partition, true)
             .await
             .map_err(|err| RowsNotAbandoned::Unfinished(err.to_string()))?;
-        answer.map_or(Ok(Vec::new()), |lost| lost.ranges)
+        response.map_or(Ok(Vec::new()), |lost| lost.ranges)
     }
 
     /// The partitions in which any node reports rows that no replica can read, sorted.
@@ -90,11 +90,11 @@ impl Repairs {
         });
         let asking: Vec<_> =
             members.iter().map(|it| self.ask_for_lost_rows(it.name(), partition, false)).collect();
-        let answers = task::join_all(asking).await;
+        let responses = task::join_all(asking).await;
         let mut damaged = Vec::new();
-        for (member, answer) in members.into_iter().zip(answers) {
-            let answer = answer.map_err(|err| RowsNotAbandoned::Refused(err.to_string()))?;
-            damaged.extend(answer.map(|lost| (member.name(), lost)));
+        for (member, response) in members.into_iter().zip(responses) {
+            let response = response.map_err(|err| RowsNotAbandoned::Refused(err.to_string()))?;
+            damaged.extend(response.map(|lost| (member.name(), lost)));
         }
         let Some((node, lost)) = damaged.into_iter().max_by_key(|(_, lost)| lost.position) else {
             return Ok(None);
@@ -117,7 +117,7 @@ impl Repairs {
             let running = task::spawn(self.local.stopping.clone().run_until_cancelled_owned(handling));
             return running.await.ok().flatten().ok_or_else(silent);
         }
-        match self.peers.ask(node, ReplicaRequest::LostRows { partition, gives_up }, ANSWER_WITHIN).await {
+        match self.peers.ask(node, ReplicaRequest::LostRows { partition, gives_up }, RESPONSE_WITHIN).await {
             Ok(ReplicaRequestReply::LostRows(lost)) => Ok(lost),
             Ok(_) | Err(_) => Err(silent()),
         }
@@ -210,7 +210,7 @@ impl Repairs {
         others.retain(|member| member.info.has(Feature::Supervision));
         for member in others {
             let node = member.name();
-            let reason = match self.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {
+            let reason = match self.peers.ask(node, ReplicaRequest::SetAside(partition), RESPONSE_WITHIN).await {
                 Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
                 Ok(ReplicaRequestReply::SetAside(Err(reason))) => {
                     format!("on {node}, {reason}; make room there")

@@ -11,7 +11,7 @@ use tumen_core::table::KeyRange;
 use super::Repairs;
 
 /// Timeout for a response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
 
 impl Repairs {
     /// Returns the partitions in whose table files a node has found damage. Empty if the node doesn't respond.
@@ -19,7 +19,7 @@ impl Repairs {
         if *node == self.local.me {
             return self.damage_reports().into_keys().collect();
         }
-        match self.peers.ask(node, ReplicaRequest::ListDamaged, ANSWER_WITHIN).await {
+        match self.peers.ask(node, ReplicaRequest::ListDamaged, RESPONSE_WITHIN).await {
             Ok(ReplicaRequestReply::Damaged(partitions)) => partitions.into_iter().collect(),
             Ok(_) | Err(_) => BTreeSet::new(),
         }
@@ -35,7 +35,7 @@ impl Repairs {
             ReplicaRequestReply::Rows(self.read_rows(partition, generation, range).await)
         } else {
             let request = ReplicaRequest::ReadRows { partition, generation, range };
-            self.peers.ask(&primary.node, request, ANSWER_WITHIN).await.ok()?
+            self.peers.ask(&primary.node, request, RESPONSE_WITHIN).await.ok()?
         };
         match reply {
             // Before its opening entry, a new primary may be missing committed rows.

@@ -21,7 +21,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::erasure::{Erase, Erased};
 use tumen_core::time::MonotonicTime;
 
-use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
+use crate::calls::delivery::{PendingReply, AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
 use crate::opaque::Opaque;
@@ -194,7 +194,7 @@ impl WorkerLog {
 
     /// Responds to read-only requests, once the entries that they have seen are committed. The caller must call
     /// [`Self::flush`] afterwards.
-    pub(crate) fn finish_reads(&self, reads: Vec<Answer>) {
+    pub(crate) fn finish_reads(&self, reads: Vec<PendingReply>) {
         if reads.is_empty() {
             return;
         }
@@ -310,7 +310,7 @@ impl WorkerLog {
         let now = self.services.local.now();
         let changed =
             self.lock(now).serving().and_then(|primary| primary.change_keys(now, &self.fence, order));
-        self.finish_reads(vec![Answer { delivery, reply: changed.map(|has_more| codec::encode(&has_more)) }]);
+        self.finish_reads(vec![PendingReply { delivery, reply: changed.map(|has_more| codec::encode(&has_more)) }]);
         self.flush();
     }
 
@@ -461,11 +461,11 @@ impl LockedLog<'_> {
     ///
     /// # Errors
     /// Nothing was logged, and the request was answered with this error.
-    pub(crate) fn finish(&mut self, answer: Option<Answer>, changes: Changes) -> Result<(), CallError> {
+    pub(crate) fn finish(&mut self, response: Option<PendingReply>, changes: Changes) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
 
-        let Some(Answer { delivery, reply }) = answer else {
+        let Some(PendingReply { delivery, reply }) = response else {
             return if changes.is_empty() {
                 Ok(())
             } else {

@@ -253,14 +253,14 @@ impl DiskState {
     }
 
     /// Withholds a response until a write is on disk. Returns the response if the write is already there.
-    pub(crate) fn hold_reply(&mut self, after: WriteNumber, answer: SlottedReply) -> Option<SlottedReply> {
+    pub(crate) fn hold_reply(&mut self, after: WriteNumber, response: SlottedReply) -> Option<SlottedReply> {
         if after <= self.written {
-            return Some(answer);
+            return Some(response);
         }
         if !self.is_closed {
             // Insert in order. Responses can arrive here out of order, and `handle_written` looks only at the front.
             let at = self.held_replies.partition_point(|held| held.after <= after);
-            self.held_replies.insert(at, WaitingReply { after, answer });
+            self.held_replies.insert(at, WaitingReply { after, answer: response });
             if self.held_replies.len() > HELD_REPLIES_MAX {
                 self.held_replies.pop_front();
             }

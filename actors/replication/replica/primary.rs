@@ -30,7 +30,7 @@ use super::logged_rows::{LoggedRows, deletion_of, deletions_in};
 use super::pending_batch::PendingBatch;
 use super::{InMode, ReplicaActions};
 use crate::caller::changes::Outside;
-use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
+use crate::calls::delivery::{PendingReply, AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
@@ -377,9 +377,9 @@ impl PrimaryState {
     }
 
     /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
-    pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<Answer>) {
+    pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<PendingReply>) {
         let depends_on = self.logic.own_replica().last();
-        let held = reads.into_iter().map(|Answer { delivery, reply }| HeldReply {
+        let held = reads.into_iter().map(|PendingReply { delivery, reply }| HeldReply {
             depends_on,
             delivery,
             reply,

@@ -79,9 +79,9 @@ impl Role {
         match self {
             Self::Secondary(replica_log) => replica_log.handle_request(now, config, request),
             Self::Primary(primary) => {
-                let (answer, more) = primary.logic.handle_request(now, request);
+                let (response, more) = primary.logic.handle_request(now, request);
                 actions.extend(more);
-                answer
+                response
             }
             Self::Changing => unreachable!("seen from outside the lock"),
         }

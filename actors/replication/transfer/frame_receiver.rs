@@ -97,17 +97,17 @@ impl FrameReceiver {
             if self.must_ignore(&replica, &request) {
                 continue;
             }
-            let answer = self.driver.drive(&replica, |out| replica.handle_request(now, from, request, out));
-            match answer.after {
+            let response = self.driver.drive(&replica, |out| replica.handle_request(now, from, request, out));
+            match response.after {
                 // The primary has this acknowledgement already.
-                _ if is_round && matches!(answer.reply, CopyReply::Acked { .. }) => {}
-                None => replies.push(Some(answer.reply)),
+                _ if is_round && matches!(response.reply, CopyReply::Acked { .. }) => {}
+                None => replies.push(Some(response.reply)),
                 Some(after) => {
                     awaited.push(AwaitedReply {
                         at: replies.len(),
                         replica: Arc::clone(&replica),
                         after,
-                        reply: answer.reply,
+                        reply: response.reply,
                     });
                     replies.push(None);
                 }
@@ -166,21 +166,21 @@ struct Answers {
 impl Serve for FrameReceiver {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
         let mut changed = Vec::new();
-        let mut answers = Vec::with_capacity(batch.len());
+        let mut responses = Vec::with_capacity(batch.len());
         for incoming in batch.drain(..) {
             let from = incoming.from().clone();
             match self.handle_frame(&from, incoming, &mut changed) {
-                Ok(handled) => answers.extend(handled),
+                Ok(handled) => responses.extend(handled),
                 Err(error) => tracing::warn!(%from, %error, "malformed replication request dropped"),
             }
         }
 
         // One journal write for all frames of this read.
-        if answers.is_empty() || !self.storage.write_journal(&changed) {
+        if responses.is_empty() || !self.storage.write_journal(&changed) {
             return;
         }
 
-        for Answers { replies, awaited, to } in answers {
+        for Answers { replies, awaited, to } in responses {
             if awaited.is_empty() {
                 frames::send_replies(to, &replies.into_iter().flatten().collect::<Vec<_>>());
                 continue;
@@ -188,9 +188,9 @@ impl Serve for FrameReceiver {
 
             let frame = ReplyFrame::new(replies, to);
             for AwaitedReply { at, replica, after, reply } in awaited {
-                let answer = SlottedReply { slot: ReplySlot::Frame(Arc::clone(&frame), at), reply };
+                let response = SlottedReply { slot: ReplySlot::Frame(Arc::clone(&frame), at), reply };
                 if let Some(SlottedReply { slot, reply }) =
-                    replica.with_disk_state(|disk_state| disk_state.hold_reply(after, answer)).flatten()
+                    replica.with_disk_state(|disk_state| disk_state.hold_reply(after, response)).flatten()
                 {
                     slot.fill(reply);
                 }

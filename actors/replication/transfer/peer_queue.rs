@@ -503,13 +503,13 @@ impl<P: Perform> FrameSender<P> {
 
         let this = Arc::clone(self);
         let transport = self.peers.transport();
-        transport.request(&self.queue.node, Service::Replication, within, encode, move |answer| {
+        transport.request(&self.queue.node, Service::Replication, within, encode, move |response| {
             drop(permit);
             // A response may lead to the next fetch.
             if !fetched.is_empty() {
                 this.queue.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
             }
-            this.handle_replies(answer);
+            this.handle_replies(response);
             // This comes after the replies, or a timer in between would take the frame for lost.
             this.queue.with(|state| {
                 if let Some(at) = state.unanswered.iter().position(|other| *other == frame) {
@@ -520,8 +520,8 @@ impl<P: Perform> FrameSender<P> {
     }
 
     /// Handles the response to a frame. Without a response, the state machine resends its messages.
-    fn handle_replies(&self, answer: Result<Bytes, LaneError>) {
-        let Ok(bytes) = answer else { return self.queue.with(|state| state.last_round.forget()) };
+    fn handle_replies(&self, response: Result<Bytes, LaneError>) {
+        let Ok(bytes) = response else { return self.queue.with(|state| state.last_round.forget()) };
         let by = &self.queue.node;
         let replies = match frames::take_replies(by, bytes) {
             Ok(replies) => replies,

@@ -187,11 +187,11 @@ impl StateReceiver {
         };
         source.end().await?;
 
-        let answer = self.install_state_snapshot(header, image).await?;
+        let response = self.install_state_snapshot(header, image).await?;
         incoming.failure = None;
 
         let mut reply = BytesMut::new();
-        codec::encode_body_into(&answer, &mut reply)?;
+        codec::encode_body_into(&response, &mut reply)?;
         stream.reply(reply.freeze());
         Ok(())
     }
@@ -300,17 +300,17 @@ impl StateReceiver {
         let installing = drive_blocking(&self.driver, &replica, move |replica, out| {
             replica.handle_state_snapshot(now, header, image, record, out)
         });
-        let answer = installing.await?;
+        let response = installing.await?;
         // After an error the replica has not received the record, and so would never free this state.
-        if let (Some(disk), Some(record), Err(_)) = (self.storage.disk(), record, &answer) {
+        if let (Some(disk), Some(record), Err(_)) = (self.storage.disk(), record, &response) {
             disk.discard_state(partition, record);
         }
 
-        let Some(answer) = answer? else { return Ok(None) };
-        let Some(after) = answer.after else { return Ok(Some(answer.reply)) };
+        let Some(response) = response? else { return Ok(None) };
+        let Some(after) = response.after else { return Ok(Some(response.reply)) };
         let (slot, written) = oneshot::channel();
-        let answer = SlottedReply { slot: ReplySlot::Single(slot), reply: answer.reply };
-        match replica.with_disk_state(|disk_state| disk_state.hold_reply(after, answer)).flatten() {
+        let response = SlottedReply { slot: ReplySlot::Single(slot), reply: response.reply };
+        match replica.with_disk_state(|disk_state| disk_state.hold_reply(after, response)).flatten() {
             Some(SlottedReply { reply, .. }) => Ok(Some(reply)),
             None => written.await.map(Some).map_err(|_| ReceiveError::DiskFailed),
         }

@@ -24,8 +24,8 @@ use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 /// Checks that these nodes, and no others, answer all calls.
 async fn answered_by(node: &Runtime, by: &[NodeName]) {
-    let answers = call_all(node).await;
-    let nodes: BTreeSet<&str> = answers.iter().map(|answer| answer.split(' ').next().unwrap()).collect();
+    let responses = call_all(node).await;
+    let nodes: BTreeSet<&str> = responses.iter().map(|response| response.split(' ').next().unwrap()).collect();
     assert!(nodes.iter().all(|name| by.iter().any(|it| it.as_str() == *name)), "{nodes:?} {by:?}");
 }
 
@@ -75,10 +75,10 @@ async fn start_child(node: &Runtime, text: &str) -> ActorAddress {
 
 /// Calls the holder of a name. Returns its node and number, and how many calls it has received.
 async fn ask(node: &Runtime, text: &str) -> (String, u64) {
-    let answer = node.names().call(&name(text), MessageId::of("tell"), Bytes::new(), WITHIN).await;
-    let answer = answer.unwrap_or_else(|err| panic!("{text} from {}: {err}", node.id()));
-    let answer = String::from_utf8(answer.to_vec()).unwrap();
-    let (instance, count) = answer.rsplit_once(' ').unwrap();
+    let response = node.names().call(&name(text), MessageId::of("tell"), Bytes::new(), WITHIN).await;
+    let response = response.unwrap_or_else(|err| panic!("{text} from {}: {err}", node.id()));
+    let response = String::from_utf8(response.to_vec()).unwrap();
+    let (instance, count) = response.rsplit_once(' ').unwrap();
     (instance.to_owned(), count.parse().unwrap())
 }
 

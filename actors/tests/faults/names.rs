@@ -27,8 +27,8 @@ fn actor(node: &Runtime) -> ActorAddress {
 }
 
 async fn ask(node: &Runtime, text: &str) -> Result<Bytes, CallError> {
-    let answer = node.names().call(&name(text), MessageId::of("who"), Bytes::new(), WITHIN).await;
-    answer.map_err(crate::nodes::of_call)
+    let response = node.names().call(&name(text), MessageId::of("who"), Bytes::new(), WITHIN).await;
+    response.map_err(crate::nodes::of_call)
 }
 
 #[tokio::test(start_paused = true)]

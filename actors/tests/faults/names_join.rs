@@ -65,14 +65,14 @@ async fn claim(node: &Runtime, holder: &ActorAddress, text: &str) -> Result<(), 
 
 /// Calls a name from this node and returns the answer of its holder.
 async fn ask(node: &Runtime, text: &str) -> Result<String, NameFailure> {
-    let answer = node.names().call(&name(text), MessageId::of("tell"), Bytes::new(), WITHIN).await?;
-    Ok(String::from_utf8(answer.to_vec()).unwrap())
+    let response = node.names().call(&name(text), MessageId::of("tell"), Bytes::new(), WITHIN).await?;
+    Ok(String::from_utf8(response.to_vec()).unwrap())
 }
 
 /// The node and fencing token of the present instance.
 async fn instance(node: &Runtime, text: &str) -> String {
-    let answer = ask(node, text).await.unwrap();
-    answer.rsplit_once(' ').unwrap().0.to_owned()
+    let response = ask(node, text).await.unwrap();
+    response.rsplit_once(' ').unwrap().0.to_owned()
 }
 
 /// The events about a name so far: each new holder, or the reason for the end and whether it will run again.
@@ -268,11 +268,11 @@ async fn pending_requests_complete_in_the_cluster_that_remains() {
         };
         let calls = async {
             for n in 0..200 {
-                let answer = ask(joins, "one").await;
+                let response = ask(joins, "one").await;
                 // The outcome is unknown if the instance was handling the call when it exited.
                 let unknown = CallError::Timeout { maybe_applied: true };
-                let fine = answer.is_ok() || answer == Err(NameFailure::Call(unknown.into()));
-                assert!(fine, "seed {seed}, {n}: {answer:?}");
+                let fine = response.is_ok() || response == Err(NameFailure::Call(unknown.into()));
+                assert!(fine, "seed {seed}, {n}: {response:?}");
                 tokio::time::sleep(Duration::from_millis(7)).await;
             }
         };

@@ -158,8 +158,8 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
         }
         // The node that claims a name sees it immediately, other nodes a moment later.
         until("the majority sees it", || majority[1].names().lookup(&name(text)).is_some()).await;
-        let answer = majority[1].names().call(&name(text), MessageId::of("who"), Bytes::new(), WITHIN).await;
-        assert!(answer.is_ok(), "{text}: {answer:?}");
+        let response = majority[1].names().call(&name(text), MessageId::of("who"), Bytes::new(), WITHIN).await;
+        assert!(response.is_ok(), "{text}: {response:?}");
     }
     // The other side pauses: its holders don't answer, and no name can be claimed there.
     for node in minority {
@@ -169,9 +169,9 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
         assert!(matches!(refused, Err(NameFailure::Call(_) | NameFailure::Refused(_))), "{refused:?}");
         let own = all.iter().enumerate().find(|(n, _)| nodes[n % count].id() == node.id()).unwrap().1;
         let within = Duration::from_secs(2);
-        let answer = node.names().call(&name(own), MessageId::of("who"), Bytes::new(), within).await;
-        let answer = answer.map_err(crate::nodes::of_call);
-        assert!(matches!(answer, Err(CallError::NoQuorum | CallError::NotReady)), "{answer:?}");
+        let response = node.names().call(&name(own), MessageId::of("who"), Bytes::new(), within).await;
+        let response = response.map_err(crate::nodes::of_call);
+        assert!(matches!(response, Err(CallError::NoQuorum | CallError::NotReady)), "{response:?}");
     }
     world.heal_all();
     until("healed, all nodes know the same", || {

@@ -270,16 +270,16 @@ async fn a_request_under_an_older_epoch_returns_the_version_of_the_current_snaps
     assert!(found(&nodes[1], fence.epoch.0) && !found(&nodes[0], fence.epoch.0));
     assert!(!found(&nodes[1], fence.epoch.0 - 1) && !found(&nodes[1], fence.epoch.0 + 1));
     let older = Fence { epoch: Epoch(fence.epoch.0 - 1), ..fence };
-    let mut answer = ask_under(&nodes[0], &nodes[1], older).await;
+    let mut response = ask_under(&nodes[0], &nodes[1], older).await;
     // A failure of the first variant, `Stale`, with the version of the present snapshot.
-    assert_eq!((answer.get_u8(), answer.get_u32_le(), answer.get_u64_le()), (1, 0, version.0));
+    assert_eq!((response.get_u8(), response.get_u32_le(), response.get_u64_le()), (1, 0, version.0));
     let reply = ask_under(&nodes[0], &nodes[1], fence).await;
     assert_eq!(reply.first(), Some(&0), "{reply:?}");
     // A failure of the second variant, `NotReady`: a sender with a newer epoch should try again once this node knows it
     // too.
     let newer = Fence { epoch: Epoch(fence.epoch.0 + 1), ..fence };
-    let mut answer = ask_under(&nodes[0], &nodes[1], newer).await;
-    assert_eq!((answer.get_u8(), answer.get_u32_le()), (1, 1));
+    let mut response = ask_under(&nodes[0], &nodes[1], newer).await;
+    assert_eq!((response.get_u8(), response.get_u32_le()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]

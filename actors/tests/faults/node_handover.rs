@@ -47,8 +47,8 @@ fn led_by(node: &Runtime) -> Vec<PartitionId> {
 async fn drain(asked: &Runtime, node: &Runtime) {
     let how = Departure::Drain { leave: false };
     let ask = ClusterRequest::Depart { node: node.id().node.clone(), departure: how };
-    let answer = asked.request_leader(ask, Duration::from_secs(30)).await.unwrap();
-    assert!(matches!(answer, ClusterReply::Done { .. }), "{answer:?}");
+    let response = asked.request_leader(ask, Duration::from_secs(30)).await.unwrap();
+    assert!(matches!(response, ClusterReply::Done { .. }), "{response:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -243,8 +243,8 @@ async fn feed(bytes: &[u8]) -> DownReason {
         // The lane may end before it has read everything.
         drop(theirs.write_all(bytes).await);
         theirs.shut_writing();
-        let mut answer = Vec::new();
-        drop(theirs.read_to_end(&mut answer).await);
+        let mut response = Vec::new();
+        drop(theirs.read_to_end(&mut response).await);
     };
     let ending = async {
         let reason = run(&all, &lane).await;

@@ -342,17 +342,17 @@ mod tests {
                 assert_eq!(election.handle_tick(at(300)), Some(Action::StandForElection));
             }
             let round_trip = 80 * MS;
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             let mut stood = None;
             while stood.is_none() {
                 let wake = election.wake_at().unwrap();
                 assert!(wake < at(5_000), "each answer comes after the next question");
-                let next = answers.first().copied().filter(|(arrives, _)| *arrives <= wake);
+                let next = responses.first().copied().filter(|(arrives, _)| *arrives <= wake);
                 if let Some((arrives, round)) = next {
-                    answers.remove(0);
+                    responses.remove(0);
                     stood = election.handle_pre_vote(arrives, round, StoreId(2)).map(|_| arrives);
                 } else if let Some(Action::RequestPreVotes { round }) = election.handle_tick(wake) {
-                    answers.push((wake + round_trip, round));
+                    responses.push((wake + round_trip, round));
                 }
             }
             assert!(stood.unwrap() < at(1_500), "{stood:?}");

@@ -119,16 +119,16 @@ impl Findings {
     }
 
     /// Combines the responses of different partitions.
-    pub fn merge(answers: &[Self], wanted: Wanted) -> Self {
+    pub fn merge(responses: &[Self], wanted: Wanted) -> Self {
         let mut all = Self::default();
-        for answer in answers {
-            all.rows.extend_from_slice(&answer.rows);
-            all.count += answer.count;
-            all.unready += answer.unready;
-            all.indexed += answer.indexed;
-            all.entities += answer.entities;
-            all.failed.extend(answer.failed.iter().take(NAMED_MAX - all.failed.len()).cloned());
-            all.obstacle = all.obstacle.or_else(|| answer.obstacle.clone());
+        for response in responses {
+            all.rows.extend_from_slice(&response.rows);
+            all.count += response.count;
+            all.unready += response.unready;
+            all.indexed += response.indexed;
+            all.entities += response.entities;
+            all.failed.extend(response.failed.iter().take(NAMED_MAX - all.failed.len()).cloned());
+            all.obstacle = all.obstacle.or_else(|| response.obstacle.clone());
         }
 
         if let Wanted::Rows { limit, is_descending } = wanted {

@@ -119,7 +119,7 @@ impl<T> Outbox<T> {
         line.unsent.len() == 1
     }
 
-    /// Returns the numbers of the next messages to offer. [`Self::handle_answer`] must follow before the next batch.
+    /// Returns the numbers of the next messages to offer. [`Self::handle_response`] must follow before the next batch.
     pub fn next_batch(&mut self, now: MonotonicTime) -> Vec<u64> {
         let mut batch = Vec::new();
         let mut usage = Usage::default();
@@ -151,7 +151,7 @@ impl<T> Outbox<T> {
     }
 
     /// All messages of the batch are in their mailboxes, except for these, which are in the order of the batch.
-    pub fn handle_answer(&mut self, now: MonotonicTime, refused: &[u64]) {
+    pub fn handle_response(&mut self, now: MonotonicTime, refused: &[u64]) {
         for number in refused.iter().rev() {
             let Some(message) = self.messages.get(*number) else { continue };
             let line = self.lines.entry(message.actor).or_insert_with(ReceiverQueue::new);
@@ -254,9 +254,9 @@ mod tests {
         assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [1, 2, 3]);
         outbox.push(cast(7)).unwrap();
         outbox.push(cast(8)).unwrap();
-        outbox.handle_answer(MonotonicTime::ZERO, &[2, 3]);
+        outbox.handle_response(MonotonicTime::ZERO, &[2, 3]);
         assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [5]);
-        outbox.handle_answer(MonotonicTime::ZERO, &[]);
+        outbox.handle_response(MonotonicTime::ZERO, &[]);
         assert_eq!(outbox.next_batch(MonotonicTime::ZERO + REJECTION_DELAY), [2]);
         let delivered: Vec<bool> = outbox.close().iter().map(|message| message.maybe_delivered).collect();
         assert_eq!(delivered, [true, true, false, false, true]);
@@ -267,7 +267,7 @@ mod tests {
         let mut outbox = Outbox::default();
         outbox.push(Outgoing { bytes: ACTOR_MAX.bytes, ..cast(7) }).unwrap();
         assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [1]);
-        outbox.handle_answer(MonotonicTime::ZERO, &[]);
+        outbox.handle_response(MonotonicTime::ZERO, &[]);
         assert_eq!(outbox.push(cast(7)), Err(()));
         assert_eq!(outbox.push(cast(8)), Ok(()));
         assert_eq!(outbox.end(1), Some(()));

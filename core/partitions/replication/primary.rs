@@ -263,7 +263,7 @@ impl<E: Payload> Primary<E> {
                 if !was_streaming {
                     peer.find_backlog(now, log, self.quorum_index);
                 }
-                peer.record_answer(self.config.catch_up_bytes);
+                peer.record_response(self.config.catch_up_bytes);
                 peer.retry_timer = Some(now);
             }
             Reply::Behind { prev, last, commit_position, .. } if is_known => {
@@ -491,7 +491,7 @@ impl<E: Payload> Primary<E> {
         }
         if peer.stream_from(&self.own.log) {
             peer.find_backlog(now, &self.own.log, self.quorum_index);
-            return peer.record_answer(self.config.catch_up_bytes);
+            return peer.record_response(self.config.catch_up_bytes);
         }
         peer.missing = None;
         peer.keep_len_max = 0;

@@ -98,22 +98,22 @@ mod tests {
     proptest! {
         #[test]
         fn they_are_as_in_a_sorted_map(steps in prop::collection::vec((0_u64..40, any::<bool>()), 1..200)) {
-            let mut answers = RecordedResults::default();
+            let mut responses = RecordedResults::default();
             let mut map = BTreeMap::new();
             for (n, (number, forget)) in (0_u64..).zip(steps) {
                 if forget {
                     let number = number / 4;
                     let removed = map.extract_if(..number, |_, _| true).count();
-                    prop_assert_eq!(answers.remove_below(number), removed * result(0).bytes_len());
+                    prop_assert_eq!(responses.remove_below(number), removed * result(0).bytes_len());
                 } else {
-                    answers.insert(number, result(n));
+                    responses.insert(number, result(n));
                     map.insert(number, result(n));
                 }
-                prop_assert_eq!(answers.get(number), map.get(&number));
-                prop_assert_eq!(answers.below(number).count(), map.range(..number).count());
+                prop_assert_eq!(responses.get(number), map.get(&number));
+                prop_assert_eq!(responses.below(number).count(), map.range(..number).count());
                 let list: Vec<_> = map.clone().into_iter().collect();
-                prop_assert_eq!(answers.clone().into_list(), list.clone());
-                prop_assert_eq!(list.into_iter().rev().collect::<RecordedResults>(), answers.clone());
+                prop_assert_eq!(responses.clone().into_list(), list.clone());
+                prop_assert_eq!(list.into_iter().rev().collect::<RecordedResults>(), responses.clone());
             }
         }
     }

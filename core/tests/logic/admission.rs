@@ -258,7 +258,7 @@ fn a_patient_burst_that_fits_loses_no_call_to_a_quick_method() {
 fn nothing_is_refused_where_a_plain_queue_has_time_to_spare() {
     let mut relaxed_mixes = 0;
     let mut plain_answers = 0;
-    let mut answers = 0;
+    let mut responses = 0;
     for seed in 0..1000 {
         let calls = mix(seed);
         let plain_ends = serve(&calls, Rule::NeverRefuse);
@@ -268,15 +268,15 @@ fn nothing_is_refused_where_a_plain_queue_has_time_to_spare() {
             assert_eq!(ends, plain_ends, "seed {seed}");
         } else {
             plain_answers += plain_ends.iter().filter(|end| end.is_answered()).count();
-            answers += ends.iter().filter(|end| end.is_answered()).count();
+            responses += ends.iter().filter(|end| end.is_answered()).count();
         }
     }
 
     eprintln!(
-        "{relaxed_mixes} mixes had time to spare; the others: {answers} answers against {plain_answers}"
+        "{relaxed_mixes} mixes had time to spare; the others: {responses} answers against {plain_answers}"
     );
     assert!(relaxed_mixes >= 100, "{relaxed_mixes}");
-    assert!(answers >= plain_answers, "{answers} against {plain_answers}");
+    assert!(responses >= plain_answers, "{responses} against {plain_answers}");
 }
 
 /// A call with the default deadline.

@@ -137,7 +137,7 @@ async fn the_address_after_a_frozen_one_has_the_next_turn() {
     let working =
         mock.lease.client.url.parse::<Uri>().unwrap().authority().unwrap().as_str().parse().unwrap();
     let addresses = [frozen.local_addr().unwrap(), working];
-    for (turn, limit, answers) in [(0, 100, false), (1, 60_000, true), (2, 100, false)] {
+    for (turn, limit, responses) in [(0, 100, false), (1, 60_000, true), (2, 100, false)] {
         let config =
             Agent::config_builder().proxy(None).timeout_global(Some(Duration::from_millis(limit))).build();
         let agent = Agent::with_parts(
@@ -146,6 +146,6 @@ async fn the_address_after_a_frozen_one_has_the_next_turn() {
             Rotated { resolver: Fixed(addresses), turn },
         );
         let answered = task::spawn_blocking_io(move || agent.get("http://api/").call().is_ok());
-        assert_eq!(answered.await.unwrap(), answers, "{turn}");
+        assert_eq!(answered.await.unwrap(), responses, "{turn}");
     }
 }

@@ -10,37 +10,37 @@ use futures_util::future::BoxFuture;
 
 use crate::http::app::AppState;
 
-type Answer = BoxFuture<'static, Response>;
+type ResponseFuture = BoxFuture<'static, Response>;
 
 #[derive(Clone)]
-struct AnyHandler(Arc<dyn Fn(Request, AppState) -> Answer + Send + Sync>);
+struct AnyHandler(Arc<dyn Fn(Request, AppState) -> ResponseFuture + Send + Sync>);
 
 impl AnyHandler {
-    fn new<T>(handler: impl Handler<T, AppState, Future = Answer>) -> Self {
+    fn new<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>) -> Self {
         Self(Arc::new(move |request, app| handler.clone().call(request, app)))
     }
 }
 
 impl Handler<(), AppState> for AnyHandler {
-    type Future = Answer;
+    type Future = ResponseFuture;
 
-    fn call(self, request: Request, app: AppState) -> Answer {
+    fn call(self, request: Request, app: AppState) -> ResponseFuture {
         (self.0)(request, app)
     }
 }
 
-pub(crate) fn get<T>(handler: impl Handler<T, AppState, Future = Answer>) -> MethodRouter<AppState> {
+pub(crate) fn get<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>) -> MethodRouter<AppState> {
     routing::get(AnyHandler::new(handler))
 }
 
-pub(crate) fn post<T>(handler: impl Handler<T, AppState, Future = Answer>) -> MethodRouter<AppState> {
+pub(crate) fn post<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>) -> MethodRouter<AppState> {
     routing::post(AnyHandler::new(handler))
 }
 
-pub(crate) fn put<T>(handler: impl Handler<T, AppState, Future = Answer>) -> MethodRouter<AppState> {
+pub(crate) fn put<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>) -> MethodRouter<AppState> {
     routing::put(AnyHandler::new(handler))
 }
 
-pub(crate) fn delete<T>(handler: impl Handler<T, AppState, Future = Answer>) -> MethodRouter<AppState> {
+pub(crate) fn delete<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>) -> MethodRouter<AppState> {
     routing::delete(AnyHandler::new(handler))
 }

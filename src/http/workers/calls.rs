@@ -19,7 +19,7 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use super::kv;
-use super::streams::{StreamSlot, answer_reconnect, opening_for};
+use super::streams::{StreamSlot, respond_to_reconnect, opening_for};
 use crate::entity::check_understood;
 use crate::error::Error;
 use crate::http::app::AppState;
@@ -60,7 +60,7 @@ async fn answer_on(
 ) -> Result<Response, ErrorResponse> {
     let route = find_route(app, request.uri())?;
     if route.is_stream
-        && let Some(response) = answer_reconnect(request.headers())
+        && let Some(response) = respond_to_reconnect(request.headers())
     {
         return Ok(response);
     }

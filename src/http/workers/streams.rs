@@ -86,7 +86,7 @@ pub(crate) fn opening_for(headers: &HeaderMap) -> &'static str {
 }
 
 /// Responds to a client that wants to continue a stream. Returns `None` if the request opens a new stream.
-pub(crate) fn answer_reconnect(headers: &HeaderMap) -> Option<Response> {
+pub(crate) fn respond_to_reconnect(headers: &HeaderMap) -> Option<Response> {
     let last = headers.get("last-event-id").filter(|id| !id.is_empty())?;
     if last == CLOSED {
         return Some(StatusCode::NO_CONTENT.into_response());

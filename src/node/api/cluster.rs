@@ -15,7 +15,7 @@ use super::admin::Admin;
 use crate::config::{Address, Value};
 use crate::error::{Error, Result};
 use crate::node::handle::Node;
-use crate::node::membership::cluster_client::unexpected_answer;
+use crate::node::membership::cluster_client::unexpected_response;
 use crate::node::membership::unavailability::{check_all_names, check_configuration};
 
 /// Maximum time for the leader to commit a request.
@@ -86,7 +86,7 @@ impl Admin<'_> {
     pub async fn create_partitions(self) -> Result<CreateOutcome> {
         match self.node.cluster().request_leader(ClusterRequest::CreatePartitions, COMMIT_WITHIN).await? {
             ClusterReply::Created { version, changed } => Ok(CreateOutcome { version, changed }),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -101,7 +101,7 @@ impl Admin<'_> {
             ClusterReply::Rebalanced { version, changed, certificate } => {
                 Ok(RebalanceOutcome { version, changed, certificate })
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Admin<'_> {
             .await?
         {
             ClusterReply::Preview(preview) => Ok(preview),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 

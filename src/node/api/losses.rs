@@ -16,7 +16,7 @@ use tumen_core::{GroupId, PartitionId};
 
 use super::admin::Admin;
 use crate::error::{Error, Result};
-use crate::node::membership::cluster_client::unexpected_answer;
+use crate::node::membership::cluster_client::unexpected_response;
 use crate::node::workers::partition::Partition;
 use crate::reports::losses::{FoundReplica, LossPreview, LossState};
 
@@ -111,7 +111,7 @@ impl Admin<'_> {
             let within = deadline.saturating_duration_since(Instant::now());
             match self.node.cluster().request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
                 Ok(ClusterReply::LossAccepted(accepted)) => return Ok(accepted),
-                Ok(other) => return Err(unexpected_answer(&other)),
+                Ok(other) => return Err(unexpected_response(&other)),
                 // Another snapshot was committed first, and nothing was abandoned. The partition may still be lost.
                 Err(Error::Refused(AskError::Overtaken(_))) if Instant::now() + RETRY_DELAY < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;

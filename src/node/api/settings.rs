@@ -19,7 +19,7 @@ use crate::audit;
 use crate::config::{Reading, lease_setting};
 use crate::error::{Error, Result};
 use crate::node::configuration::cluster_settings::{SET_WITHIN, SettingChanged};
-use crate::node::membership::cluster_client::{ClusterClient, unexpected_answer};
+use crate::node::membership::cluster_client::{ClusterClient, unexpected_response};
 use crate::node::security::secrets::SecretsReloaded;
 
 /// Maximum time until a majority has the setting.
@@ -215,7 +215,7 @@ impl Admin<'_> {
         }
         match self.node.runtime().set_lease(length, SET_WITHIN).await? {
             ClusterReply::SettingApplied { version, changed } => Ok(SettingChanged { version, changed }),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -274,6 +274,6 @@ async fn request_upgrade(cluster: &ClusterClient) -> Result<UpgradeOutcome> {
         ClusterReply::SettingApplied { version, changed } => {
             Ok(UpgradeOutcome { format: Format::NEWEST, version, changed })
         }
-        other => Err(unexpected_answer(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }

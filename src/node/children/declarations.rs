@@ -27,7 +27,7 @@ use crate::node::membership::peer_query::PeerQuery;
 const NAMES_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Number of bytes at the start of an executable that contain the linker's build id.
 const HEAD_LEN: usize = 4096;
@@ -179,9 +179,9 @@ impl Declarations {
         if eldest == self.own.by {
             return !self.held_back.lock().contains(name);
         }
-        let answer: Option<Declared> =
-            self.cluster.ask_json(&eldest.node, PeerQuery::Singletons, &[], ANSWER_WITHIN).await;
-        answer.is_none_or(|answer| !answer.held_back.contains(name))
+        let response: Option<Declared> =
+            self.cluster.ask_json(&eldest.node, PeerQuery::Singletons, &[], RESPONSE_WITHIN).await;
+        response.is_none_or(|response| !response.held_back.contains(name))
     }
 
     /// Returns whether a boot has this node's build, declarations and setting `release`. `None`: it doesn't answer.
@@ -227,7 +227,7 @@ impl Declarations {
     async fn of_boot(&self, boot: &NodeBoot) -> Option<Arc<Declared>> {
         if !self.others.lock().contains_key(boot) {
             let declared: Declared =
-                self.cluster.ask_json(&boot.node, PeerQuery::Singletons, &[], ANSWER_WITHIN).await?;
+                self.cluster.ask_json(&boot.node, PeerQuery::Singletons, &[], RESPONSE_WITHIN).await?;
             self.others.lock().insert(declared.by.clone(), Arc::new(declared));
         }
         self.others.lock().get(boot).cloned()

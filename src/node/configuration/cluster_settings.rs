@@ -19,7 +19,7 @@ use tumen_core::{GroupId, PartitionId, Version};
 
 use crate::config::Config;
 use crate::error::{Error, Result};
-use crate::node::membership::cluster_client::{ClusterClient, unexpected_answer};
+use crate::node::membership::cluster_client::{ClusterClient, unexpected_response};
 use crate::node::topics::subscription::{AssignmentsUpdated, Subscription};
 
 /// Maximum time in which the leader must have a setting applied by every member.
@@ -84,7 +84,7 @@ impl ClusterSettings {
                 }
                 Ok(SettingChanged { version, changed })
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 

@@ -174,7 +174,7 @@ impl EventRequests {
             let question = Question::Events { id: id.to_owned(), after };
             match self.lines.ask(&question, &mut WaitProgress::default()).await {
                 Err(CallError::Overloaded) => {}
-                answer => return answer?.as_ref().map(read_page).transpose(),
+                response => return response?.as_ref().map(read_page).transpose(),
             }
         }
 

@@ -147,8 +147,8 @@ impl IndexClient {
         let inquiry = Inquiry { find: find.clone(), partitions, within: within / 2 };
         if node != self.cluster.own_name()
             && let Ok(request) = encode(&inquiry, Encoding::Positional)
-            && let Ok(answer) = self.cluster.ask(node, PeerQuery::Find, &request, inquiry.within).await
-            && let Some(findings) = unpack(&answer)
+            && let Ok(response) = self.cluster.ask(node, PeerQuery::Find, &request, inquiry.within).await
+            && let Some(findings) = unpack(&response)
         {
             return Ok(findings);
         }
@@ -174,8 +174,8 @@ impl IndexClient {
         }
 
         let mut further = Vec::new();
-        for (partition, answer) in partitions.iter().zip(shares) {
-            let Some((last, end)) = answer.rows.get(share as usize - 1).zip(page.rows.last()) else {
+        for (partition, response) in partitions.iter().zip(shares) {
+            let Some((last, end)) = response.rows.get(share as usize - 1).zip(page.rows.last()) else {
                 continue;
             };
             let is_on_page = if is_descending { last >= end } else { last <= end };
@@ -186,9 +186,9 @@ impl IndexClient {
             }
         }
 
-        let mut answers = try_join_all(further).await?;
-        answers.push(page);
-        Ok(Findings::merge(&answers, find.wanted))
+        let mut responses = try_join_all(further).await?;
+        responses.push(page);
+        Ok(Findings::merge(&responses, find.wanted))
     }
 
     async fn ask_each(
@@ -197,13 +197,13 @@ impl IndexClient {
         find: &Find,
         deadline: Instant,
     ) -> Result<Vec<Findings>> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for chunk in partitions.chunks(CONCURRENCY) {
             let asked: Vec<_> =
                 chunk.iter().map(|partition| self.ask_one(*partition, find, deadline)).collect();
-            answers.extend(try_join_all(asked).await?);
+            responses.extend(try_join_all(asked).await?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     async fn ask_one(&self, partition: PartitionId, find: &Find, deadline: Instant) -> Result<Findings> {
@@ -260,6 +260,6 @@ fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
 }
 
 fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (PeerQuery::Find, answer) = questions::decode(bytes) else { return None };
-    decode(answer, Encoding::Positional).ok()
+    let (PeerQuery::Find, response) = questions::decode(bytes) else { return None };
+    decode(response, Encoding::Positional).ok()
 }

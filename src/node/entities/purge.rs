@@ -26,7 +26,7 @@ use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
 use crate::reports::purge::{ClusterPurge, NodePurge};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
 const ERASE_WITHIN: Duration = Duration::from_secs(15);
 /// Number of primaries to which a node sends requests concurrently.
 const CONCURRENCY: usize = 32;
@@ -72,16 +72,16 @@ impl Purges {
         nodes.extend(self.cluster.runtime().voters());
         nodes.extend(self.cluster.require_snapshot()?.members.iter().map(|member| member.name().clone()));
         let asked: Vec<_> = nodes.iter().map(|node| self.ask(node, request)).collect();
-        let answers = task::join_all(asked).await;
-        Ok(ClusterPurge { nodes: nodes.iter().map(ToString::to_string).zip(answers).collect() })
+        let responses = task::join_all(asked).await;
+        Ok(ClusterPurge { nodes: nodes.iter().map(ToString::to_string).zip(responses).collect() })
     }
 
     async fn ask(&self, node: &NodeName, request: PeerQuery) -> NodePurge {
         if node == self.cluster.own_name() {
             return self.answer(request);
         }
-        let answer = self.cluster.ask_json(node, request, &[], ANSWER_WITHIN).await;
-        answer.unwrap_or_else(|| not_purged("it did not answer, or runs a version before 0.1.7"))
+        let response = self.cluster.ask_json(node, request, &[], RESPONSE_WITHIN).await;
+        response.unwrap_or_else(|| not_purged("it did not answer, or runs a version before 0.1.7"))
     }
 
     /// Responds to any of the requests.

@@ -154,7 +154,7 @@ impl WaitChannels {
         }
 
         let line = lines.entry(partition).or_insert_with(WaitChannel::new);
-        let (reader, answer) = oneshot::channel();
+        let (reader, response) = oneshot::channel();
         line.last_number += 1;
         line.readers.insert(line.last_number, reader);
         let place = Place { partition, line: line.id, number: line.last_number };
@@ -167,7 +167,7 @@ impl WaitChannels {
             let collector = Collector { lines: Arc::clone(self), partition, line: place.line, failure };
             task::spawn_on(&self.runtime, collector.run());
         }
-        Ok(Ticket { lines: self, place, sending, answer })
+        Ok(Ticket { lines: self, place, sending, answer: response })
     }
 
     /// Runs `act` on a subscription, unless that is closed.
@@ -212,7 +212,7 @@ impl WaitChannel {
 
     fn handle_accepted(&mut self, number: u64, accepted: Result<Accepted, CallError>) -> Option<bool> {
         match accepted {
-            Ok(Accepted::Answered(answer)) => self.answer(number, Ok(answer)),
+            Ok(Accepted::Answered(response)) => self.answer(number, Ok(response)),
             Ok(Accepted::Parked { is_stored }) => {
                 // A report that its reader has gone may have overtaken the wait.
                 if !self.readers.contains_key(&number) {
@@ -230,23 +230,23 @@ impl WaitChannel {
         None
     }
 
-    fn answer(&mut self, number: u64, answer: Reply) {
+    fn answer(&mut self, number: u64, response: Reply) {
         if let Some(reader) = self.readers.remove(&number) {
-            drop(reader.send(answer));
+            drop(reader.send(response));
         }
     }
 
     /// Passes the results to their readers. Returns the dropped waits to report next, or `None` if the subscription is
     /// unused.
-    fn deliver(&mut self, Collected { answers, again }: Collected) -> Option<Vec<u64>> {
+    fn deliver(&mut self, Collected { answers: responses, again }: Collected) -> Option<Vec<u64>> {
         // A reader that has just got events requests the next ones, so its subscription stays for another round.
         if self.readers.is_empty() && self.dropped.is_empty() {
             return None;
         }
 
-        for (numbers, answer) in answers {
+        for (numbers, response) in responses {
             for number in numbers {
-                self.answer(number, answer.clone());
+                self.answer(number, response.clone());
             }
         }
         for number in again {

@@ -20,7 +20,7 @@ use crate::node::membership::peer_query::PeerQuery;
 /// Interval between two looks at the cluster. The record of a departure lasts longer, so none passes for a loss.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Maximum wait for the leader's answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The part of a node that knows what the cluster can lose. Cheap to clone.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ enum Query {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Answer {
+enum MarginResponse {
     Margin(Margin),
     Without(StopCheck),
     NotLeader,
@@ -63,51 +63,51 @@ impl Margins {
     /// Requests the margin from the leader.
     pub(crate) async fn margin(&self) -> Result<Margin> {
         match self.ask_leader(&Query::Margin).await? {
-            Answer::Margin(margin) => Ok(margin),
-            Answer::Without(_) | Answer::NotLeader => Err(Error::NoLeader),
+            MarginResponse::Margin(margin) => Ok(margin),
+            MarginResponse::Without(_) | MarginResponse::NotLeader => Err(Error::NoLeader),
         }
     }
 
     /// Asks the leader what would happen without these nodes.
     pub(crate) async fn without(&self, nodes: Vec<NodeName>) -> Result<StopCheck> {
         match self.ask_leader(&Query::Without(nodes)).await? {
-            Answer::Without(check) => Ok(check),
-            Answer::Margin(_) | Answer::NotLeader => Err(Error::NoLeader),
+            MarginResponse::Without(check) => Ok(check),
+            MarginResponse::Margin(_) | MarginResponse::NotLeader => Err(Error::NoLeader),
         }
     }
 
     /// Responds to another node. A query of a later version gets no response that it could read.
     pub(crate) fn answer(&self, query: &[u8]) -> Vec<u8> {
         let Ok(query) = serde_json::from_slice(query) else { return Vec::new() };
-        serde_json::to_vec(&self.answer_as_leader(&query)).unwrap_or_default()
+        serde_json::to_vec(&self.respond_as_leader(&query)).unwrap_or_default()
     }
 
-    async fn ask_leader(&self, query: &Query) -> Result<Answer> {
+    async fn ask_leader(&self, query: &Query) -> Result<MarginResponse> {
         self.cluster.check_majority()?;
         let leader = self.cluster.leader().ok_or(Error::NoLeader)?;
         if leader == *self.cluster.own_name() {
-            return Ok(self.answer_as_leader(query));
+            return Ok(self.respond_as_leader(query));
         }
 
         let query = serde_json::to_vec(query).unwrap_or_default();
-        let answer = self.cluster.ask(&leader, PeerQuery::Margin, &query, ANSWER_WITHIN).await;
+        let response = self.cluster.ask(&leader, PeerQuery::Margin, &query, RESPONSE_WITHIN).await;
         // A node that is too old for the question replies with its load.
-        serde_json::from_slice(&answer.map_err(|_| Error::NoLeader)?)
+        serde_json::from_slice(&response.map_err(|_| Error::NoLeader)?)
             .map_err(|_| AskError::OlderNodes(vec![leader]).into())
     }
 
-    fn answer_as_leader(&self, query: &Query) -> Answer {
+    fn respond_as_leader(&self, query: &Query) -> MarginResponse {
         if !self.cluster.runtime().leadership().borrow().first_entry_applied {
-            return Answer::NotLeader;
+            return MarginResponse::NotLeader;
         }
 
-        let answer = match query {
-            Query::Margin => self.own().map(Answer::Margin),
+        let response = match query {
+            Query::Margin => self.own().map(MarginResponse::Margin),
             Query::Without(nodes) => {
-                self.with_present_facts(|watch| Some(Answer::Without(watch.needs()?.without(nodes))))
+                self.with_present_facts(|watch| Some(MarginResponse::Without(watch.needs()?.without(nodes))))
             }
         };
-        answer.unwrap_or(Answer::NotLeader)
+        response.unwrap_or(MarginResponse::NotLeader)
     }
 
     fn with_present_facts<T>(&self, read: impl FnOnce(&Watch) -> Option<T>) -> Option<T> {

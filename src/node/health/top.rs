@@ -20,7 +20,7 @@ use crate::reports::limits::TopLimit;
 use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};
 
 /// Maximum wait for a node. The slow ones are of most interest here.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
 const LIMIT_DEFAULT: usize = 10;
 const LIMIT_MAX: usize = 1000;
 /// A node sends up to this many entries of a list even for a lower limit, because small parts can add up to a large sum.
@@ -61,12 +61,12 @@ impl Tops {
     /// Queries these members, and adds up their responses.
     pub(crate) async fn collect(&self, members: Vec<NodeName>, query: &TopQuery) -> ClusterTop {
         let questions: Vec<_> = members.iter().map(|name| self.ask(name, query)).collect();
-        let answers = task::join_all(questions).await;
+        let responses = task::join_all(questions).await;
 
         let mut top = ClusterTop::default();
         let mut casts: SortedMap<ActorName, usize> = SortedMap::new();
-        for (node, answer) in members.into_iter().zip(answers) {
-            match answer {
+        for (node, response) in members.into_iter().zip(responses) {
+            match response {
                 Ok(report) => {
                     if selects(query, Some(&node)) {
                         top.nodes.push(report.node);
@@ -142,9 +142,9 @@ impl Tops {
         }
 
         let request = serde_json::json!(query).to_string().into_bytes();
-        let report = self.cluster.ask_json(name, PeerQuery::Top, &request, ANSWER_WITHIN).await;
+        let report = self.cluster.ask_json(name, PeerQuery::Top, &request, RESPONSE_WITHIN).await;
         report.ok_or_else(|| {
-            format!("it did not answer within {ANSWER_WITHIN:?}; `tumen actors` shows whether a handler blocks its threads")
+            format!("it did not answer within {RESPONSE_WITHIN:?}; `tumen actors` shows whether a handler blocks its threads")
         })
     }
 

@@ -165,7 +165,7 @@ impl ClusterClient {
 }
 
 /// The leader runs a different build and sent an unexpected answer.
-pub(crate) fn unexpected_answer(answer: &ClusterReply) -> Error {
-    tracing::error!(?answer, "leader sent an unexpected response");
+pub(crate) fn unexpected_response(response: &ClusterReply) -> Error {
+    tracing::error!(answer = ?response, "leader sent an unexpected response");
     Error::NoAnswer
 }

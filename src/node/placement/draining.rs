@@ -27,7 +27,7 @@ use tumen_core::{NodeName, Version};
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::children::supervision::troubled::TroubledActor;
-use crate::node::membership::cluster_client::{ClusterClient, unexpected_answer};
+use crate::node::membership::cluster_client::{ClusterClient, unexpected_response};
 
 /// Maximum time until a majority of the voters has committed an order.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
@@ -170,7 +170,7 @@ impl NodeOrders {
         let request = ClusterRequest::Depart { node, departure: Departure::Drain { leave } };
         let done = match self.cluster.request_leader(request, DRAIN_WITHIN).await {
             Ok(ClusterReply::Done { version }) => Ok(version),
-            Ok(other) => Err(unexpected_answer(&other)),
+            Ok(other) => Err(unexpected_response(&other)),
             Err(err) => Err(err),
         };
         audit::record_program_call(self.cluster.own_name(), &what, &done);

@@ -62,8 +62,8 @@ impl SetAsideData {
         within: Duration,
     ) -> Option<T> {
         if node == self.cluster.own_name() {
-            let answer = tokio::time::timeout(within, self.answer(question, argument));
-            return serde_json::from_slice(&answer.await.ok()?).ok();
+            let response = tokio::time::timeout(within, self.answer(question, argument));
+            return serde_json::from_slice(&response.await.ok()?).ok();
         }
         self.cluster.ask_json(node, question, argument, within).await
     }
@@ -71,12 +71,12 @@ impl SetAsideData {
     /// Responds to any of the requests.
     pub(crate) async fn answer(&self, question: PeerQuery, argument: &[u8]) -> Vec<u8> {
         if question == PeerQuery::ReadSetAside {
-            return self.answer_for_restore(argument).await;
+            return self.respond_for_restore(argument).await;
         }
         let removed =
             (question == PeerQuery::RemoveSetAside).then(|| String::from_utf8_lossy(argument).into_owned());
         let node = self.cluster.own_name().clone();
-        let answer = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
+        let response = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
             Some(dir) => {
                 let work = move || {
                     removed.map_or_else(|| json!(list(&dir, &node)), |name| json!(remove(&dir, &name)))
@@ -86,7 +86,7 @@ impl SetAsideData {
             None if removed.is_some() => json!(SetAsideRemoval::Unknown),
             None => json!([]),
         };
-        answer.to_string().into_bytes()
+        response.to_string().into_bytes()
     }
 }
 

@@ -95,7 +95,7 @@ impl Maintained {
     }
 
     /// Returns whether the index serves lookups, or will once a sample that has not failed so far is done.
-    pub(super) fn may_answer(&self, partition: &Partition) -> bool {
+    pub(super) fn may_respond(&self, partition: &Partition) -> bool {
         self.index.is_ready(partition.records.table())
             && (self.sample == Sample::Passed || self.error.is_none())
     }

@@ -114,10 +114,10 @@ impl Trees {
     /// Catches up with these directories, and returns those that have responded.
     async fn catch_up(&self, directories: BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
         let deadline = Instant::now() + STEP_WITHIN;
-        let answers = directories.into_iter().map(|directory| async move {
+        let responses = directories.into_iter().map(|directory| async move {
             self.directories.catch_up(directory, deadline).await.ok().map(|()| directory)
         });
-        task::join_all(answers).await.into_iter().flatten().collect()
+        task::join_all(responses).await.into_iter().flatten().collect()
     }
 
     /// A restored owner that has started no child yet has no record. It needs one to keep its restored children.

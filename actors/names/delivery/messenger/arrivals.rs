@@ -31,7 +31,7 @@ use crate::{codec, task};
 /// How long the link from a node that is no longer a member is kept after its last request.
 const KEPT_FOR: Duration = REPEAT_FOR.saturating_mul(5);
 /// A response takes no further results once it has reached this many bytes.
-const ANSWER_LEN: usize = 1 << 20;
+const RESPONSE_LEN: usize = 1 << 20;
 
 /// The newest link of each sender.
 pub(super) struct Arrivals {
@@ -51,8 +51,8 @@ pub(super) struct Inbound {
     number: u64,
     table: NameTable,
     lease_guard: LeaseGuard,
-    last_offer: Mutex<LastAnswer>,
-    last_collection: Mutex<LastAnswer>,
+    last_offer: Mutex<LastResponse>,
+    last_collection: Mutex<LastResponse>,
     ended: Mutex<VecDeque<EndedRange>>,
     /// True once the sender has requested ranges. Until then, each result is sent on its own.
     reads_ranges: AtomicBool,
@@ -62,7 +62,7 @@ pub(super) struct Inbound {
 }
 
 #[derive(Default)]
-struct LastAnswer {
+struct LastResponse {
     round: u64,
     frame: Bytes,
 }
@@ -292,12 +292,12 @@ impl Inbound {
         let mut ended = self.ended.lock();
         let mut taken = Vec::new();
         let mut len = 0;
-        while len < ANSWER_LEN
+        while len < RESPONSE_LEN
             && let Some(mut next) = ended.pop_front()
         {
             let next_len = codec::packed_len(&next);
             // A result that is too long for any response would block all later results.
-            if next_len > DATA_LEN_MAX - 2 * ANSWER_LEN {
+            if next_len > DATA_LEN_MAX - 2 * RESPONSE_LEN {
                 next.first.reply = Err(CallError::WorkerFailed("its reply is too long".into()));
             }
             len += next_len;
@@ -307,7 +307,7 @@ impl Inbound {
     }
 }
 
-impl LastAnswer {
+impl LastResponse {
     /// Performs a request only once, however often it arrives. The sender no longer waits for an earlier round.
     fn answer(&mut self, round: u64, reply: Responder, carry_out: impl FnOnce() -> Bytes) {
         if round > self.round {

@@ -273,7 +273,7 @@ impl Link {
             let refused = self.offer_batch(round, &batch).await?;
             self.with_outbox(|outbox| {
                 let pause = pause_for(outbox, &refused);
-                outbox.handle_answer(self.clock.now() + pause, &refused);
+                outbox.handle_response(self.clock.now() + pause, &refused);
             })?;
         }
         None
@@ -304,9 +304,9 @@ impl Link {
         loop {
             let frame =
                 self.with_outbox(|outbox| self.pack(round, Step::Offer(offers(outbox, batch, is_repeated))))?;
-            let answer = self.request(&frame);
+            let response = self.request(&frame);
             self.with_outbox(Outbox::handle_sent)?;
-            match answer.await {
+            match response.await {
                 Ok(refused) => return Some(refused),
                 // These stay unsent, so they can go to a successor if the node is lost.
                 Err(error) if !is_repeated && !error.maybe_delivered() => return Some(batch.to_vec()),
@@ -372,10 +372,10 @@ impl Link {
             buffer.extend_from_slice(frame);
         };
         let deadline = Deadline::after(REQUEST_WITHIN);
-        let answer = self.transport.send_request(&self.to.node, Service::Application, deadline, encode);
+        let response = self.transport.send_request(&self.to.node, Service::Application, deadline, encode);
         async move {
-            let answer = answer.await.unwrap_or(Err(LaneError::Lost { maybe_delivered: true }))?;
-            codec::decode(&answer, DATA_LEN_MAX).map_err(|_| LaneError::ReplyLost)
+            let response = response.await.unwrap_or(Err(LaneError::Lost { maybe_delivered: true }))?;
+            codec::decode(&response, DATA_LEN_MAX).map_err(|_| LaneError::ReplyLost)
         }
     }
 

@@ -145,8 +145,8 @@ impl Places {
     }
 }
 
-async fn ask<T>(within: Duration, answer: Answer<'_, T>) -> Result<T, CopyFailure> {
-    match upkeep::timeout(within, AssertUnwindSafe(answer).catch_unwind()).await {
+async fn ask<T>(within: Duration, response: Answer<'_, T>) -> Result<T, CopyFailure> {
+    match upkeep::timeout(within, AssertUnwindSafe(response).catch_unwind()).await {
         Some(Ok(outcome)) => outcome.map_err(|err| CopyFailure::Store(err.to_string())),
         Some(Err(_)) => Err(CopyFailure::Panicked),
         None => Err(CopyFailure::Timeout(within)),

@@ -84,8 +84,8 @@ impl Store {
         outcome
     }
 
-    async fn ask<T>(&self, answer: Answer<'_, T>) -> Result<T, Failure> {
-        match upkeep::timeout(self.within, AssertUnwindSafe(answer).catch_unwind()).await {
+    async fn ask<T>(&self, response: Answer<'_, T>) -> Result<T, Failure> {
+        match upkeep::timeout(self.within, AssertUnwindSafe(response).catch_unwind()).await {
             Some(Ok(outcome)) => outcome.map_err(|err| Failure::Store(err.to_string())),
             Some(Err(_)) => Err(Failure::Panicked),
             None => Err(Failure::Timeout(self.within)),

@@ -13,7 +13,7 @@ use tumen_core::cluster::membership::member::Member;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, PartitionState};
 
-use super::{LocalAnswers, send_request};
+use super::{LocalResponder, send_request};
 use crate::task;
 
 /// Maximum waits for the lists and for the seals. Together they are shorter than the leader's wait for the primary.
@@ -21,7 +21,7 @@ const LIST_WITHIN: Duration = Duration::from_secs(1);
 const SEAL_WITHIN: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-impl LocalAnswers {
+impl LocalResponder {
     /// Returns what remains of a partition that this node leads. It changes no data.
     pub(super) async fn find_survivors(
         &self,

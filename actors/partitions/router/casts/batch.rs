@@ -10,7 +10,7 @@ use tumen_core::ids::Version;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::request::CallError;
 
-use super::{ANSWER_WITHIN, Cast, LineId, is_passing};
+use super::{RESPONSE_WITHIN, Cast, LineId, is_passing};
 use crate::calls::cast_order::{BatchPlace, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
@@ -74,7 +74,7 @@ impl Router {
     }
 
     async fn run_batch(&self, id: LineId, casts: &[Cast]) -> usize {
-        let deadline = Deadline::after(ANSWER_WITHIN);
+        let deadline = Deadline::after(RESPONSE_WITHIN);
         let tries = self.send_first_tries(id, casts, deadline);
         let mut ended = 0;
 
@@ -86,7 +86,7 @@ impl Router {
 
             let cast = &casts[ended];
             let call = self.call_of(cast);
-            let remaining = Deadline::after(ANSWER_WITHIN);
+            let remaining = Deadline::after(RESPONSE_WITHIN);
             let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
             let reply = self.execute_exactly_once(&call, remaining, Some(first_try)).await;
             self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);

@@ -7,7 +7,7 @@
 use tumen_core::ids::Version;
 use tumen_core::partitions::request::CallError;
 
-use super::{ANSWER_WITHIN, Cast, LineId, is_passing};
+use super::{RESPONSE_WITHIN, Cast, LineId, is_passing};
 use crate::calls::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd, RunReport};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::drop_reason::DropReason;
@@ -83,7 +83,7 @@ impl Router {
             NextLocalRun::Traced => return false,
         };
 
-        let deadline = Deadline::after(ANSWER_WITHIN);
+        let deadline = Deadline::after(RESPONSE_WITHIN);
         let router = self.clone();
         let on_end = move |RunEnd { report, returned }| {
             if let Some(line) = router.shared.casts.lines.lock().get_mut(&id) {
@@ -162,7 +162,7 @@ impl Router {
             return false;
         };
 
-        let deadline = Deadline::after(ANSWER_WITHIN);
+        let deadline = Deadline::after(RESPONSE_WITHIN);
         let call =
             self.new_call(Target::Partition(id.partition), CAST_RUN, body.into(), first.options(), None);
         let (version, Ok(pending)) = self.send_attempt(&call, None, deadline) else { return false };
@@ -187,7 +187,7 @@ impl Router {
     /// Retries the first cast of a queue if that is safe and may help, and completes it.
     pub(super) async fn finish_first_cast(&self, id: LineId, FailedTry { version, failure }: FailedTry) {
         let Some(cast) = self.shared.casts.first(id) else { return };
-        let deadline = Deadline::after(ANSWER_WITHIN);
+        let deadline = Deadline::after(RESPONSE_WITHIN);
         let call = self.call_of(&cast);
         let reply =
             self.retry(&call, DuplicateHandling::AppliedTwice, deadline.instant(), version, failure).await;

@@ -61,10 +61,10 @@ async fn say(address: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.expect("somebody listens");
     // The other side may close the connection before it has read everything.
     drop(stream.write_all(bytes).await);
-    let mut answer = Vec::new();
-    let closed = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut answer)).await;
+    let mut response = Vec::new();
+    let closed = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut response)).await;
     drop(closed.expect("it is closed within seconds"));
-    answer
+    response
 }
 
 /// The first bytes of a valid connection.

@@ -101,8 +101,8 @@ impl Process {
             let mut line = String::new();
             let len = self.output.read_line(&mut line).expect("it runs");
             assert!(len > 0, "the node's process ended");
-            if let Some((_, answer)) = line.trim_end_matches('\n').split_once(PREFIX) {
-                return answer.to_owned();
+            if let Some((_, response)) = line.trim_end_matches('\n').split_once(PREFIX) {
+                return response.to_owned();
             }
         }
     }

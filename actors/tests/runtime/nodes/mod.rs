@@ -248,11 +248,11 @@ pub async fn call(node: &Runtime, key: &str) -> Reply {
 }
 
 pub async fn call_all(node: &Runtime) -> Vec<String> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for n in 0..50 {
         let reply =
             call(node, &format!("user:{n}")).await.unwrap_or_else(|error| panic!("user:{n}: {error}"));
-        answers.push(String::from_utf8(reply.to_vec()).expect("valid"));
+        responses.push(String::from_utf8(reply.to_vec()).expect("valid"));
     }
-    answers
+    responses
 }

@@ -179,14 +179,14 @@ impl Coordinator {
         now: Now,
         partition: PartitionId,
         epoch: Epoch,
-        answer: Option<Result<SealProgress, LossNotAccepted>>,
+        response: Option<Result<SealProgress, LossNotAccepted>>,
     ) -> Vec<Action> {
         // A snapshot that is being made may have caused the primary to release its epoch just before.
         let changing = self.pending_draft.is_some() || self.proposals.awaits_snapshot();
         if !self.losses.contains(partition, epoch) {
             return Vec::new();
         }
-        self.losses.handle_release(partition, answer, self.control.snapshot.as_deref(), changing);
+        self.losses.handle_release(partition, response, self.control.snapshot.as_deref(), changing);
         self.decide(now)
     }
 

@@ -108,8 +108,8 @@ impl TestPrimary {
     fn report_started(&mut self, now: MonotonicTime) -> NodeBoot {
         let claim = self.claim().expect("it is there").clone();
         let runs_on = claim.node().expect("a node is told to start it").clone();
-        let answer = NodeReport::Started { name: name(), claim_number: claim.number, actor: 7 };
-        let actions = self.commands.handle_report(now, &self.directory, &runs_on, answer);
+        let response = NodeReport::Started { name: name(), claim_number: claim.number, actor: 7 };
+        let actions = self.commands.handle_report(now, &self.directory, &runs_on, response);
         self.perform(now, actions);
         assert_eq!(self.claim().unwrap().holder(), Some(&ActorAddress { node: runs_on.clone(), actor: 7 }));
         runs_on
@@ -119,8 +119,8 @@ impl TestPrimary {
         let claim = self.claim().unwrap();
         let runs_on = claim.node().unwrap().clone();
         let claim_number = claim.number;
-        let answer = NodeReport::Ended { name: name(), claim_number, exit: Some(exit), handed: None };
-        let actions = self.commands.handle_report(now, &self.directory, &runs_on, answer);
+        let response = NodeReport::Ended { name: name(), claim_number, exit: Some(exit), handed: None };
+        let actions = self.commands.handle_report(now, &self.directory, &runs_on, response);
         self.perform(now, actions);
     }
 

@@ -101,7 +101,7 @@ impl Peer {
     }
 
     /// The replica has responded. The log is kept for it until it has acknowledged its backlog.
-    pub(super) fn record_answer(&mut self, keep_len: usize) {
+    pub(super) fn record_response(&mut self, keep_len: usize) {
         self.missing.take_if(|missing| missing.end <= self.acked);
         self.keep_len_max = if self.missing.is_some() { self.keep_len_max.max(keep_len) } else { 0 };
     }

@@ -27,10 +27,10 @@ fn append(replica_log: &mut ReplicaLog<Bytes>, len: usize) -> Option<WriteNumber
         entries,
         commit_index: prev.sequence + 1,
     };
-    let answer = replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
+    let response = replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
     check!(replica_log);
-    assert!(matches!(answer.reply, Reply::Acked { .. }), "{answer:?}");
-    answer.after
+    assert!(matches!(response.reply, Reply::Acked { .. }), "{response:?}");
+    response.after
 }
 
 fn write(replica_log: &mut ReplicaLog<Bytes>) -> DiskWrite<Bytes> {
@@ -70,10 +70,10 @@ fn a_promise_waits_for_the_disk_unless_a_crash_ends_the_store_id() {
     let seal = |replica_log: &mut ReplicaLog<Bytes>, epoch| {
         let fence = Fence { generation: Generation::ZERO, epoch: Epoch(epoch), partition: PARTITION };
         let request = Request::Seal { fence, in_sync_store_id: Some(STORE_ID) };
-        let answer = replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
+        let response = replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
         check!(replica_log);
-        assert!(matches!(answer.reply, Reply::Sealed { .. }), "{answer:?}");
-        answer.after
+        assert!(matches!(response.reply, Reply::Sealed { .. }), "{response:?}");
+        response.after
     };
     let mut replica_log = new(AckPolicy::BeforeDisk);
     assert_eq!(
@@ -161,14 +161,14 @@ fn a_log_that_a_state_snapshot_replaced_no_longer_counts_as_on_disk() {
 
             let position = LogPosition { epoch: Epoch(2), sequence };
             let header = StateSnapshotHeader { fence, store_id: STORE_ID, in_sync_store_id: None, position };
-            let (is_replaced, answer) = replica_log.handle_state_snapshot(header);
+            let (is_replaced, response) = replica_log.handle_state_snapshot(header);
             assert!(is_replaced);
             replica_log.handle_written(previous);
             assert_eq!(replica_log.acknowledged_index(), 0, "at {sequence}, under way: {is_under_way}");
 
             replica_log.push(ReplicatedEntry { epoch: Epoch(2), body: Body::Data(Bytes::new()) });
             let next = write(&mut replica_log);
-            assert_eq!(answer.after, Some(next.number));
+            assert_eq!(response.after, Some(next.number));
             assert_eq!(next.truncate_after, sequence);
             assert_eq!(next.entries.len(), 1);
 

@@ -437,8 +437,8 @@ impl World {
             Event::LostReleaseRequested(leader, partition, epoch) => {
                 self.release_lost(to, &leader, partition, epoch);
             }
-            Event::LostReleased(partition, epoch, answer) => {
-                let actions = node.coordinator.handle_lost_release(now, partition, epoch, Some(answer));
+            Event::LostReleased(partition, epoch, response) => {
+                let actions = node.coordinator.handle_lost_release(now, partition, epoch, Some(response));
                 self.run(to, actions);
             }
             Event::Stopped(partition, epoch) => {

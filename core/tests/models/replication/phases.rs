@@ -216,8 +216,8 @@ impl CaseRun {
             let _: Option<()> = self.world.step(&mut self.state, &deliver(message.clone()));
             self.check();
             if !answer_arrives {
-                let answers = |message: &Message| matches!(message, Message::Reply { .. });
-                self.state.net.retain(|message| !answers(message));
+                let responses = |message: &Message| matches!(message, Message::Reply { .. });
+                self.state.net.retain(|message| !responses(message));
                 self.state.nodes[usize::from(to)].waiting.clear();
                 assert_eq!(self.state.net.len(), before);
             }

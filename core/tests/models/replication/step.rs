@@ -255,22 +255,22 @@ impl World {
             Message::Request { to, from, request } => {
                 let node = &mut state.nodes[to as usize];
                 let request = self.mutant.bend_request(node, request);
-                let (answer, actions) = match &mut node.role {
+                let (response, actions) = match &mut node.role {
                     Role::Replica(replica) => {
                         (replica.handle_request(now, &self.config(), request), Vec::new())
                     }
                     Role::Primary(primary) => primary.handle_request(now, request),
                 };
                 self.run(state, to, actions);
-                self.answer(state, to, from, answer, late);
+                self.answer(state, to, from, response, late);
             }
             Message::Reply { to, reply } => self.receive_reply(state, to, reply)?,
             Message::Snapshot { to, from, header, contents } => {
                 let node = &mut state.nodes[to as usize];
-                let (installed, actions, answer) = match &mut node.role {
+                let (installed, actions, response) = match &mut node.role {
                     Role::Replica(replica) => {
-                        let (installed, answer) = replica.handle_state_snapshot(header);
-                        (installed, Vec::new(), Some(answer))
+                        let (installed, response) = replica.handle_state_snapshot(header);
+                        (installed, Vec::new(), Some(response))
                     }
                     Role::Primary(primary) => {
                         let (installed, actions) = primary.handle_state_snapshot(now, header);
@@ -281,8 +281,8 @@ impl World {
                     node.snapshot = contents;
                 }
                 self.run(state, to, actions);
-                if let Some(answer) = answer {
-                    self.answer(state, to, from, answer, late);
+                if let Some(response) = response {
+                    self.answer(state, to, from, response, late);
                 }
             }
             Message::RequestInSyncUpdate { epoch, revision, change } => {
@@ -485,16 +485,16 @@ impl World {
         node.writes.extend(write.map(|write| (write, node.snapshot.clone())));
     }
 
-    fn answer(&self, state: &mut State, at: u8, to: u8, answer: DeferredReply<Value>, late: bool) {
+    fn answer(&self, state: &mut State, at: u8, to: u8, response: DeferredReply<Value>, late: bool) {
         let node = &mut state.nodes[at as usize];
         self.start_write(node);
-        if answer.after.is_some() && self.mutant != Mutant::AnswersBeforeTheDisk {
+        if response.after.is_some() && self.mutant != Mutant::AnswersBeforeTheDisk {
             // A duplicate of the same answer adds nothing.
-            if !node.waiting.iter().any(|waiting| *waiting == (to, answer.clone())) {
-                node.waiting.push((to, answer));
+            if !node.waiting.iter().any(|waiting| *waiting == (to, response.clone())) {
+                node.waiting.push((to, response));
             }
         } else {
-            self.reply(state, at, to, answer.reply, late);
+            self.reply(state, at, to, response.reply, late);
         }
     }
 
@@ -550,12 +550,12 @@ impl World {
             Role::Primary(primary) => primary.handle_written(now, ticket),
         };
         let (leave, wait) =
-            node.waiting.drain(..).partition(|(_, answer)| answer.after.is_none_or(|after| after <= ticket));
+            node.waiting.drain(..).partition(|(_, response)| response.after.is_none_or(|after| after <= ticket));
         node.waiting = wait;
         self.run(state, at, actions);
         let leave: Vec<(u8, DeferredReply<Value>)> = leave;
-        for (to, answer) in leave {
-            self.reply(state, at, to, answer.reply, false);
+        for (to, response) in leave {
+            self.reply(state, at, to, response.reply, false);
         }
         Some(())
     }

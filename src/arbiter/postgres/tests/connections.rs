@@ -32,11 +32,11 @@ async fn read(arbiter: &dyn Arbiter) -> String {
 async fn wait_for(arbiter: &dyn Arbiter, text: &str) {
     let begun = Instant::now();
     loop {
-        let answer = timeout(WINDOW / 4, read(arbiter)).await.unwrap_or_default();
-        if answer.contains(text) {
+        let response = timeout(WINDOW / 4, read(arbiter)).await.unwrap_or_default();
+        if response.contains(text) {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "waited for {text}: {answer}");
+        assert!(begun.elapsed() < Duration::from_secs(60), "waited for {text}: {response}");
         sleep(WINDOW / 20).await;
     }
 }
@@ -130,9 +130,9 @@ async fn each_mode_takes_its_way() {
     ] {
         mock.set(behaviour);
         let query = query.replace("FOLDER", folder.path().to_str().unwrap());
-        let answer =
+        let response =
             read(&*open(&format!("//shop@db:{}?hostaddr=127.0.0.1&{query}", mock.port), LONG_WINDOW)).await;
-        assert!(answer.contains(expected), "{query}: {answer}");
+        assert!(response.contains(expected), "{query}: {response}");
     }
 
     mock.set(Behaviour::Primary);
@@ -141,8 +141,8 @@ async fn each_mode_takes_its_way() {
     for (mode, expected) in [("prefer", "db plain"), ("require", "UnknownIssuer")] {
         let url =
             parse(&format!("//shop@127.0.0.1:{}?sslmode={mode}", mock.port), Some(folder.path())).unwrap();
-        let answer = read(&*url.open(&ClusterName::new("shop").unwrap(), LONG_WINDOW).unwrap()).await;
-        assert!(answer.contains(expected), "{mode}: {answer}");
+        let response = read(&*url.open(&ClusterName::new("shop").unwrap(), LONG_WINDOW).unwrap()).await;
+        assert!(response.contains(expected), "{mode}: {response}");
     }
 }
 
@@ -156,8 +156,8 @@ async fn a_server_must_have_the_key_of_its_certificate() {
         ("sslmode=require&ssl_max_protocol_version=TLSv1.2", "BadSignature"),
         ("sslmode=prefer", "BadSignature"),
     ] {
-        let answer = read(&*open(&format!("//shop@127.0.0.1:{}?{query}", mock.port), LONG_WINDOW)).await;
-        assert!(answer.contains(expected), "{query}: {answer}");
+        let response = read(&*open(&format!("//shop@127.0.0.1:{}?{query}", mock.port), LONG_WINDOW)).await;
+        assert!(response.contains(expected), "{query}: {response}");
     }
 }
 

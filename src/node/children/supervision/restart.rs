@@ -18,7 +18,7 @@ use crate::node::workers::partition::Partition;
 use crate::node::workers::partition_client::PartitionClient;
 
 /// Maximum wait for a node, whose threads may be blocked.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Identifies the actor that [`Admin::restart_actor`](crate::node::Admin::restart_actor) restarts. Its JSON
 /// form is the body of `POST /cluster/actors/restart`.
@@ -103,14 +103,14 @@ impl Restarts {
         let (nodes, older): (Vec<_>, Vec<_>) =
             self.cluster.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
         let request = serde_json::json!(actor).to_string().into_bytes();
-        let answers: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
-        let answers = task::join_all(answers).await;
-        let accepted = nodes.iter().zip(&answers).filter(|(_, answer)| **answer == Some(true));
+        let responses: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
+        let responses = task::join_all(responses).await;
+        let accepted = nodes.iter().zip(&responses).filter(|(_, response)| **response == Some(true));
         let accepted: Vec<_> = accepted.map(|(node, _)| node.name().clone()).collect();
         if !accepted.is_empty() {
             return Ok(accepted);
         }
-        if answers.contains(&None) {
+        if responses.contains(&None) {
             return Err(CallError::Timeout { maybe_applied: true }.into());
         }
         crate::node::membership::unavailability::check_members(self.cluster.runtime())?;
@@ -126,7 +126,7 @@ impl Restarts {
         if node == self.cluster.own_name() {
             return Some(self.answer(request));
         }
-        self.cluster.ask_json(node, PeerQuery::Restart, request, ANSWER_WITHIN).await
+        self.cluster.ask_json(node, PeerQuery::Restart, request, RESPONSE_WITHIN).await
     }
 
     /// Carries an order out. Returns whether this node has the actor.

@@ -19,7 +19,7 @@ use crate::node::membership::peer_query::PeerQuery;
 /// Maximum length of a piece, in bytes. It shares the data lane with calls.
 const PIECE_LEN: u64 = 1 << 20;
 /// Maximum wait for a node, whose disk may hang.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
 struct Request {
@@ -34,7 +34,7 @@ enum Step {
 }
 
 /// The reply on the wire. `None`: no piece was requested, or the entry has fewer files.
-type Answer = Result<Option<FilePiece>, String>;
+type PieceReply = Result<Option<FilePiece>, String>;
 
 /// Why a node did not read or mark an entry.
 #[derive(Debug, thiserror::Error)]
@@ -73,25 +73,25 @@ impl SetAsideData {
         request: &Request,
     ) -> Result<Option<FilePiece>, RestoreError> {
         let request = codec::encode(request);
-        let answer = if node == self.cluster.own_name() {
-            tokio::time::timeout(ANSWER_WITHIN, self.answer_for_restore(&request)).await.ok().map(Bytes::from)
+        let response = if node == self.cluster.own_name() {
+            tokio::time::timeout(RESPONSE_WITHIN, self.respond_for_restore(&request)).await.ok().map(Bytes::from)
         } else {
-            self.cluster.ask(node, PeerQuery::ReadSetAside, &request, ANSWER_WITHIN).await.ok()
+            self.cluster.ask(node, PeerQuery::ReadSetAside, &request, RESPONSE_WITHIN).await.ok()
         };
 
-        let answer = answer.and_then(|answer| codec::decode::<Answer>(&answer, FRAME_LEN_MAX).ok());
-        answer.ok_or(RestoreError::NoAnswer)?.map_err(RestoreError::Failed)
+        let response = response.and_then(|response| codec::decode::<PieceReply>(&response, FRAME_LEN_MAX).ok());
+        response.ok_or(RestoreError::NoAnswer)?.map_err(RestoreError::Failed)
     }
 
-    pub(super) async fn answer_for_restore(&self, request: &[u8]) -> Vec<u8> {
+    pub(super) async fn respond_for_restore(&self, request: &[u8]) -> Vec<u8> {
         let request = codec::decode::<Request>(request, FRAME_LEN_MAX).ok();
         let dir = self.cluster.runtime().replication().data_dir().map(Path::to_owned);
         let work = move || {
-            let answer: Answer = match dir.zip(request) {
+            let response: PieceReply = match dir.zip(request) {
                 Some((dir, request)) => carry_out(&dir, &request).map_err(|error| error.to_string()),
                 None => Err("it has no data directory".to_owned()),
             };
-            codec::encode(&answer).to_vec()
+            codec::encode(&response).to_vec()
         };
         task::spawn_blocking_io(work).await.unwrap_or_default()
     }

@@ -27,7 +27,7 @@ use crate::task;
 /// Interval at which the other nodes are polled.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 /// Timeout for one response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 /// Time for the directories to confirm that this node has all their entries.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -41,14 +41,14 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
 
     // Even a node that is short of time has to find out whether another node keeps running, in which case no last copy
     // is needed.
-    let for_hooks = (deadline.saturating_duration_since(Instant::now()) * 3 / 4).max(ANSWER_WITHIN);
+    let for_hooks = (deadline.saturating_duration_since(Instant::now()) * 3 / 4).max(RESPONSE_WITHIN);
     let have_ended = match tokio::time::timeout(for_hooks, wait_for_hooks(parts)).await {
         Ok(false) => return,
         Ok(true) => true,
         Err(_) => false,
     };
 
-    let answers =
+    let responses =
         task::join_all(directories().map(|id| parts.runtime.names.catch_up(id, CATCH_UP_WITHIN))).await;
     let (local_copy, _) = refresh(parts, ClusterCopy::new(lineage)).await;
     *copy_client.last.lock() = Some(local_copy.clone());
@@ -56,7 +56,7 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
     // Extend the deadline, because many children may have used it up. Stopping late costs less than losing their last
     // saves.
     let deadline = deadline.max(Instant::now() + arbitration.window / 2);
-    let has_all = have_ended && answers.iter().all(Result::is_ok);
+    let has_all = have_ended && responses.iter().all(Result::is_ok);
     let outlook = if has_all { Outlook::Ends } else { Outlook::Unknown };
     let outcome = store_or_fail(parts, arbitration, copy_client, &local_copy, outlook, deadline).await;
     match &outcome {
@@ -107,7 +107,7 @@ async fn wait_for_hooks(parts: &NodeParts) -> bool {
             if !member.info.shows(Mark::KeepsCopy) {
                 return false;
             }
-            questions.push(parts.runtime.names.stop_stage_of(member.name(), ANSWER_WITHIN));
+            questions.push(parts.runtime.names.stop_stage_of(member.name(), RESPONSE_WITHIN));
         }
 
         let stages = task::join_all(questions).await;

@@ -32,7 +32,7 @@ pub(super) struct Survey {
 }
 
 /// Result of a direct request to a member.
-enum Answer {
+enum MemberResponse {
     Views(Vec<NodeView>),
     /// The member runs, and its view is unknown for this reason.
     Runs(String),
@@ -59,21 +59,21 @@ impl Survey {
         survey.add(cluster, views);
 
         let remaining = cluster.nodes.iter().filter(|node| !survey.views.contains_key(&node.name));
-        let answers: Vec<(String, Answer)> = thread::scope(|scope| {
+        let responses: Vec<(String, MemberResponse)> = thread::scope(|scope| {
             let asking: Vec<_> =
                 remaining.map(|node| scope.spawn(move || (node.name.clone(), ask(client, node)))).collect();
             asking.into_iter().filter_map(|asking| asking.join().ok()).collect()
         });
 
-        for (name, answer) in answers {
-            match answer {
-                Answer::Views(views) => survey.add(cluster, views),
-                Answer::Runs(reason) => {
+        for (name, response) in responses {
+            match response {
+                MemberResponse::Views(views) => survey.add(cluster, views),
+                MemberResponse::Runs(reason) => {
                     survey.running.insert(name.clone());
                     survey.not_asked.insert(name, reason);
                 }
-                Answer::Restarted => drop(survey.restarted.insert(name)),
-                Answer::Nothing(reason) => drop(survey.not_asked.insert(name, reason)),
+                MemberResponse::Restarted => drop(survey.restarted.insert(name)),
+                MemberResponse::Nothing(reason) => drop(survey.not_asked.insert(name, reason)),
             }
         }
 
@@ -98,24 +98,24 @@ impl Survey {
 }
 
 /// The address may belong to another program by now, so the member must identify itself before it receives the token.
-fn ask(client: &Client, node: &Node) -> Answer {
-    let Some(address) = &node.http else { return Answer::Nothing("it has no HTTP port".into()) };
+fn ask(client: &Client, node: &Node) -> MemberResponse {
+    let Some(address) = &node.http else { return MemberResponse::Nothing("it has no HTTP port".into()) };
     let member = match client.for_member(address, MEMBER_WITHIN) {
         Ok(member) => member,
-        Err(reason) => return Answer::Nothing(reason.to_string()),
+        Err(reason) => return MemberResponse::Nothing(reason.to_string()),
     };
     match member.get::<Health>("/health").map(|health| health.value) {
         Ok(health) if health.name != node.name => {
-            Answer::Nothing(format!("another node responds at {address}"))
+            MemberResponse::Nothing(format!("another node responds at {address}"))
         }
-        Ok(health) if health.boot != node.boot => Answer::Restarted,
+        Ok(health) if health.boot != node.boot => MemberResponse::Restarted,
         Ok(_) => match client.share_token(member) {
-            Some(member) => views_at(&member).map_or_else(|reason| Answer::Runs(cause(&reason)), Answer::Views),
-            None => Answer::Runs(format!(
+            Some(member) => views_at(&member).map_or_else(|reason| MemberResponse::Runs(cause(&reason)), MemberResponse::Views),
+            None => MemberResponse::Runs(format!(
                 "the token is sent to other hosts only over HTTPS; run `tumen doctor --http {address}`"
             )),
         },
-        Err(reason) => Answer::Nothing(cause(&reason)),
+        Err(reason) => MemberResponse::Nothing(cause(&reason)),
     }
 }
 

@@ -137,7 +137,7 @@ impl PendingLosses {
     pub(crate) fn handle_release(
         &mut self,
         partition: PartitionId,
-        answer: Option<Result<SealProgress, LossNotAccepted>>,
+        response: Option<Result<SealProgress, LossNotAccepted>>,
         snapshot: Option<&Snapshot>,
         changing: bool,
     ) {
@@ -151,7 +151,7 @@ impl PendingLosses {
             member.is_some_and(|member| member.status.may_serve())
         };
         let node = loss.primary.node.clone();
-        let checked = match answer {
+        let checked = match response {
             None => Err(AskError::Unanswered { partition, node }),
             Some(Err(LossNotAccepted::NotSealing)) if changing => Err(AskError::Overtaken(partition)),
             Some(Err(err)) => Err(AskError::NotLost { partition, why: err.to_string() }),

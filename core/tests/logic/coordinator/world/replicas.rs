@@ -130,17 +130,17 @@ impl World {
             }
         }
         let alive = |node: &NodeName| snapshot.member(node.as_str()).is_some_and(|m| m.status.may_serve());
-        let answer = match progress.check_lost(alive) {
+        let response = match progress.check_lost(alive) {
             Ok(()) if serves => Ok(progress),
             Ok(()) => Err(LossNotAccepted::NotSealing),
             Err(err) => Err(err),
         };
-        if answer.is_ok() {
+        if response.is_ok() {
             let actions =
                 self.nodes.get_mut(me).unwrap().reconcile.handle_release_requested(partition, epoch);
             self.run_reconcile(me, actions);
         }
-        self.send(leader, Event::LostReleased(partition, epoch, answer));
+        self.send(leader, Event::LostReleased(partition, epoch, response));
     }
 
     pub(super) fn commit_in_sync_updates(&mut self, me: &NodeBoot, command: &Command, leads: bool) {

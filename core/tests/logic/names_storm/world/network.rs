@@ -34,10 +34,10 @@ impl World {
                 };
                 self.deliver_commands(at, batch);
             }
-            Message::Report(from, answer) => {
+            Message::Report(from, response) => {
                 let now = self.now;
                 let primary = self.primary.as_mut().unwrap();
-                let actions = primary.commands.handle_report(now, &primary.committed, &from, answer);
+                let actions = primary.commands.handle_report(now, &primary.committed, &from, response);
                 self.perform(actions, false);
             }
             Message::Claim(holder, name) => {

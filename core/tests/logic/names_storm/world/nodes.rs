@@ -60,9 +60,9 @@ impl World {
                         instance.ending = true;
                     }
                 }
-                running_children::Action::Report { report: answer, .. } => {
+                running_children::Action::Report { report: response, .. } => {
                     let from = node.id.clone();
-                    self.network.push(Message::Report(from, answer));
+                    self.network.push(Message::Report(from, response));
                 }
                 running_children::Action::Renumber { .. } => unreachable!("nobody goes to another side here"),
                 running_children::Action::AllStopped => {}
