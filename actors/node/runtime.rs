@@ -401,11 +401,11 @@ impl Runtime {
     /// failed, and `None` if the node was stopped.
     pub fn ended(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
-            let ended = self.parts.lifecycle.actors_ended().await?;
+            let result = self.parts.lifecycle.actors_ended().await?;
             if let Some(reason) = self.parts.lifecycle.failure() {
                 return Some(reason.clone());
             }
-            match ended {
+            match result {
                 SupervisorExit::Stopped { .. } => None,
                 SupervisorExit::TooManyRestarts(reason) => Some(reason.to_string()),
                 SupervisorExit::Killed => Some("the node's supervisor was killed".to_owned()),

@@ -405,7 +405,7 @@ impl Node {
         tokio::select! {
             biased;
             ready = self.readiness().wait() => ready,
-            ended = self.ended() => ended.and(Err(Error::Stopped)),
+            result = self.ended() => result.and(Err(Error::Stopped)),
         }
     }
 

@@ -214,13 +214,13 @@ impl Attempt {
         let run = supervised.run(handler_kind, noted).of_entity(&oversight.id, &policy);
         #[cfg(feature = "testing")]
         let run = run.of_attempt();
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            ended = run => ended,
+            outcome = run => outcome,
             () = oversight.wait_for_kill() => Err(Interrupted::Killed),
         };
 
-        match ended {
+        match outcome {
             Ok(result) => Some(result),
             Err(Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost) => None,
             Err(reason) => Some(Err(EffectError::Failed(reason.to_string()))),

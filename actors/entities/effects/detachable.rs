@@ -60,7 +60,7 @@ impl Detachable {
         let future = async move {
             tokio::select! {
                 biased;
-                ended = run => ended,
+                result = run => result,
                 never = stop => never,
             }
         };

@@ -84,17 +84,17 @@ impl Oversight {
             .behind(self.gate.as_ref().map(|gate| gate.duplicate(handler_kind != HandlerKind::Start)))
             .within(self.limit_of(handler_kind).within);
 
-        let ended = match futures_util::poll!(&mut run) {
-            Poll::Ready(ended) => ended,
+        let result = match futures_util::poll!(&mut run) {
+            Poll::Ready(result) => result,
             Poll::Pending if self.has_own_stop_time(handler_kind) => tokio::select! {
                 biased;
-                ended = &mut run => ended,
+                result = &mut run => result,
                 () = Box::pin(self.wait_for_kill()) => Err(Interrupted::Killed),
             },
             // Borrowed, because every handler's future would otherwise contain it twice.
             Poll::Pending => (&mut run).await,
         };
-        ended.map_err(|err| self.interrupted(handler_kind, err))
+        result.map_err(|err| self.interrupted(handler_kind, err))
     }
 
     /// Records a failed activation, so that health can report a kind whose activations keep failing.

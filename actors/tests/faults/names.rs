@@ -79,11 +79,11 @@ async fn exactly_one_of_several_concurrent_claims_succeeds() {
             let wanted = wanted.clone();
             async move { (holder.clone(), names.claim(holder.actor, &wanted, Bytes::new(), WITHIN).await) }
         });
-        let ended = futures_util::future::join_all(claims).await;
+        let result = futures_util::future::join_all(claims).await;
         let won: Vec<&ActorAddress> =
-            ended.iter().filter(|(_, got)| got.is_ok()).map(|(holder, _)| holder).collect();
-        assert_eq!(won.len(), 1, "{ended:?}");
-        for (_, lost) in ended.iter().filter(|(_, got)| got.is_err()) {
+            result.iter().filter(|(_, got)| got.is_ok()).map(|(holder, _)| holder).collect();
+        assert_eq!(won.len(), 1, "{result:?}");
+        for (_, lost) in result.iter().filter(|(_, got)| got.is_err()) {
             assert!(
                 matches!(lost, Err(NameFailure::Refused(Refused::AlreadyRegistered { holder: Some(by), .. })) if by == won[0])
             );

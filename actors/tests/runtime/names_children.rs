@@ -81,9 +81,9 @@ async fn a_hundred_starts_at_once_of_one_singleton_give_one_instance_and_equal_h
     let world = SimulatedNetwork::new(202, NetworkConditions::default());
     let nodes = named_cluster(&world, 5).await;
     let starts = (0..100).map(|n| start(&nodes[n % 5], "one", "", Restart::Permanent));
-    let ended = futures_util::future::join_all(starts).await;
+    let result = futures_util::future::join_all(starts).await;
     let handles: BTreeSet<_> =
-        ended.into_iter().map(|got| got.unwrap()).map(|found| (found.number, found.holder)).collect();
+        result.into_iter().map(|got| got.unwrap()).map(|found| (found.number, found.holder)).collect();
     assert_eq!(handles.len(), 1, "{handles:?}");
     let others =
         nodes[0].names().start(&name("one"), spec("other", Restart::Permanent), Bytes::new(), WITHIN).await;

@@ -109,11 +109,11 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
         }
     });
 
-    let ended = node.run(signals).await;
+    let result = node.run(signals).await;
     ready.abort();
     logs::finish();
 
-    match ended {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error.to_string());

@@ -207,10 +207,10 @@ impl Terms {
         let frame = tokio::select! {
             biased;
             () = self.turn_to_close() => closing(close_code::RESTART, "the node stops"),
-            ended = self.login.ended() => {
+            result = self.login.ended() => {
                 unread.discard();
                 taken = None;
-                match ended {
+                match result {
                     Ok(()) => closing(close_code::POLICY, "the application no longer allows this socket"),
                     Err(_) => closing(close_code::AGAIN, "the application has not confirmed that it still allows this socket"),
                 }

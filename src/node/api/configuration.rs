@@ -194,7 +194,7 @@ impl ClusterConfig<'_> {
         tokio::select! {
             biased;
             () = self.node.runtime().configuration().reached(version) => Ok(()),
-            ended = self.node.ended() => ended.and(Err(Error::Stopped)),
+            result = self.node.ended() => result.and(Err(Error::Stopped)),
         }
     }
 

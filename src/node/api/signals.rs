@@ -101,9 +101,9 @@ impl Node {
                     SignalAction::Stop => break,
                     SignalAction::Reload => log_reload(self.name(), self.admin().reload_secrets().await),
                 },
-                ended = self.ended() => {
+                result = self.ended() => {
                     self.stop().await;
-                    return ended;
+                    return result;
                 }
             }
         }

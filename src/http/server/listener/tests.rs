@@ -134,8 +134,8 @@ async fn a_client_that_does_not_read_is_cut_off() {
     let silent = send(&server, b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n").await;
     server.tasks.close();
     server.stopping.cancel();
-    let ended = tokio::time::timeout(TIMEOUT, server.tasks.wait()).await;
-    assert!(ended.is_ok(), "its task ends though nobody reads");
+    let result = tokio::time::timeout(TIMEOUT, server.tasks.wait()).await;
+    assert!(result.is_ok(), "its task ends though nobody reads");
     drop(silent);
 }
 
