@@ -65,9 +65,9 @@ impl OnDemand {
         })
     }
 
-    async fn start_within(&self, node: &Node, pause: Duration, time: Duration) -> Result<()> {
+    async fn start_within(&self, node: &Node, delay: Duration, time: Duration) -> Result<()> {
         let start = async {
-            sleep(pause).await;
+            sleep(delay).await;
             self.start(node).await
         };
         timeout(time, start).await.map_err(|_| {

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 
 /// Pauses between the requests for a name that is taken, or that a child is about to give up.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 
 impl Node {
     /// Prefer [`Self::spawn_child`], which does the same and returns a reference with the child's methods.
@@ -57,7 +57,7 @@ impl Node {
 
     pub(super) async fn get_or_start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<()> {
         let deadline = Instant::now() + self.config().start_deadline;
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         loop {
             let spec = match self.name_client().child_info(name).filter(|child| child.spec.kind == spec.kind)
             {
@@ -84,8 +84,8 @@ impl Node {
             }
 
             // Another node was faster, and this one learns of it in a moment.
-            tokio::time::sleep(pause).await;
-            pause = PAUSES.next(pause);
+            tokio::time::sleep(delay).await;
+            delay = RETRY_BACKOFF.next(delay);
         }
     }
 

@@ -131,8 +131,8 @@ fn rewriting(effect: &Effect, progress: &EffectProgress) -> Moves {
 /// Counts an attempt before it runs. The retry delay that is stored here applies if no outcome is ever logged.
 pub(super) fn of_beginning(partition: &Partition, kind: &EffectKind, effect: &Effect) -> Moves {
     let attempts = effect.progress.attempts + 1;
-    let pause = kind.policy.pause(attempts, Duration::ZERO, None, random_u64()).unwrap_or_default();
-    let not_before = after(partition.unix(), pause);
+    let delay = kind.policy.pause(attempts, Duration::ZERO, None, random_u64()).unwrap_or_default();
+    let not_before = after(partition.unix(), delay);
     rewriting(effect, &EffectProgress { attempts, not_before, ..effect.progress.clone() })
 }
 
@@ -230,14 +230,14 @@ fn of_failure(
     let attempts = effect.progress.attempts;
     let DurableMessage { from: entity, name, .. } = effect.letter();
     let error = with_details(text, details);
-    let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
+    let Some(delay) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
         tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
         let reason = format!("the effect {name} was given up after attempt {attempts}: {text}");
         return giving_up(partition, messages, kind, effect, &EffectError::Fatal(reason), details);
     };
 
     tracing::warn!(?entity, effect = name, attempts, error, "effect failed, it runs again later");
-    let not_before = after(now, pause);
+    let not_before = after(now, delay);
     Step::pausing(
         effect,
         &EffectProgress { failing_since: Some(since), not_before, error, ..effect.progress.clone() },

@@ -97,7 +97,7 @@ pub(crate) fn judge(
     };
 
     messages.mark_changed();
-    let pause =
+    let delay =
         |failures| Some(own_pauses(partition, message.receiver().0)?.pause(failures, clock::random_u64()));
     let failure = messages.inboxes.handle_failed(
         partition.now.messages,
@@ -105,7 +105,7 @@ pub(crate) fn judge(
         failed.number,
         reason.clone(),
         lacks_room,
-        pause,
+        delay,
     )?;
     if partition.now.messages.since(failure.since) >= retry_for {
         return burying(partition, failed.number, &message, &reason);

@@ -25,7 +25,7 @@ pub(crate) fn take_turn(
     purpose: Purpose,
 ) -> impl Future<Output = OwnedMutexGuard<()>> + Send + use<> {
     let shared = &partition.records.kinds().per_node.indexes;
-    let (turns, pause) = match purpose {
+    let (turns, delay) = match purpose {
         Purpose::Build => (Arc::clone(&shared.builds), BUILD_PAUSE),
         Purpose::Check => (Arc::clone(&shared.checks), CHECK_PAUSE),
     };
@@ -37,7 +37,7 @@ pub(crate) fn take_turn(
             _ = replicated.await;
         }
         let turn = turns.lock_owned().await;
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         turn
     }
 }

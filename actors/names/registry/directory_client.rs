@@ -31,7 +31,7 @@ use crate::partitions::router::CallOptions;
 
 /// Delays before a request is retried if the directory rejected it because the directory's snapshot doesn't list this
 /// node yet.
-const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 /// Sends requests to directories. Cheap to clone.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl DirectoryClient {
         let directory = directory_of(request.name());
         let body = encode_body(request);
 
-        let mut pause = RETRY_PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         loop {
             let left_count = self.reclaims.left_count();
             let position = Mutex::new(LogPosition::ZERO);
@@ -92,14 +92,14 @@ impl DirectoryClient {
                 Err(Refused::NoMember(node))
                     if node == self.me
                         && (self.table.is_member(&node) || !self.reclaims.has_arrived())
-                        && Instant::now() + pause < deadline =>
+                        && Instant::now() + delay < deadline =>
                 {
                     tracing::debug!(
-                        name = %request.name(), %directory, retry_in = ?pause,
+                        name = %request.name(), %directory, retry_in = ?delay,
                         "directory does not know this node as a member yet, retrying"
                     );
-                    tokio::time::sleep(pause).await;
-                    pause = RETRY_PAUSES.next(pause);
+                    tokio::time::sleep(delay).await;
+                    delay = RETRY_BACKOFF.next(delay);
                 }
                 Err(refused) => return Err(refused.into()),
             }

@@ -194,7 +194,7 @@ impl PartitionWorker {
         };
 
         self.supervised.actor_tracker().count(self.supervised.actor(), Count::FailedStart);
-        let pause = self.pause(state, &reason);
+        let delay = self.pause(state, &reason);
         if state.failures.starts_fail_since.is_none() {
             tracing::warn!(
                 worker = &*state.label,
@@ -203,7 +203,7 @@ impl PartitionWorker {
             );
         }
 
-        if state.failures.starts_fail_since.get_or_insert(since).elapsed() + pause >= BRIEF {
+        if state.failures.starts_fail_since.get_or_insert(since).elapsed() + delay >= BRIEF {
             self.report(state, Trouble::FailsToStart, &reason);
             let actor = state.actor;
             let kind = self.kind.name.clone();
@@ -264,11 +264,11 @@ impl PartitionWorker {
         state.failures.in_a_row = state.failures.in_a_row.saturating_add(1);
         state.failures.last = Some(reason.to_owned());
         // Without any delay, a start that fails immediately would never yield its thread.
-        let pause =
+        let delay =
             self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
-        tracing::debug!(worker = &*state.label, error = reason, retry_in = ?pause, "worker failed, restarting it");
-        state.instance_state = InstanceState::Pausing { until: Instant::now() + pause };
-        pause
+        tracing::debug!(worker = &*state.label, error = reason, retry_in = ?delay, "worker failed, restarting it");
+        state.instance_state = InstanceState::Pausing { until: Instant::now() + delay };
+        delay
     }
 
     fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, reason: &str) {

@@ -51,7 +51,7 @@ use crate::usage::Limit;
 /// Timeout for the response to one cast.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(3600);
 /// Delays after a cast was rejected.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// A message to a worker whose sender waits for no reply.
 #[derive(Clone, Debug)]
@@ -276,7 +276,7 @@ impl Router {
     /// Waits until this node's casts have completed.
     pub(crate) async fn flush_casts(&self) {
         while !self.shared.casts.is_empty() {
-            sleep(PAUSES.first).await;
+            sleep(RETRY_BACKOFF.first).await;
         }
     }
 
@@ -366,7 +366,7 @@ impl Router {
     }
 
     async fn send_cast(&self, cast: &Cast) -> Result<(), DropReason> {
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
 
         loop {
             let Err(failure) = self.run_call_now(self.call_of(cast)).await else { return Ok(()) };
@@ -375,8 +375,8 @@ impl Router {
                 return Err(DropReason::of(&failure));
             }
 
-            sleep(pause).await;
-            pause = PAUSES.next(pause);
+            sleep(delay).await;
+            delay = RETRY_BACKOFF.next(delay);
         }
     }
 

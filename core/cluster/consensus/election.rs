@@ -236,7 +236,7 @@ impl Election {
 
         // Some voters received the leader's last message a little later than this one, so the pre-vote is retried soon.
         // Pre-votes disturb no voter.
-        let pause = match (self.crash_proven, self.called_at) {
+        let delay = match (self.crash_proven, self.called_at) {
             (true, _) => self.timing.retry_proven,
             (false, Some(_)) => self.timing.spread / 10,
             (false, None) => self.timing.spread / 2,
@@ -244,11 +244,11 @@ impl Election {
         // If responses take longer than the pause, each would arrive after the next round has begun, forever. So the
         // pause grows.
         let longer = self.rounds_without_leader.saturating_sub(QUICK_ROUNDS).min(8);
-        let pause = Backoff::new(pause, self.timing.lease.max(pause)).after(longer + 1);
-        let pause = pause.max(self.round_trip.min(self.timing.lease * 4));
+        let delay = Backoff::new(delay, self.timing.lease.max(delay)).after(longer + 1);
+        let delay = delay.max(self.round_trip.min(self.timing.lease * 4));
 
         self.rounds_without_leader = self.rounds_without_leader.saturating_add(1);
-        self.next_attempt = now + pause + self.random_below(pause);
+        self.next_attempt = now + delay + self.random_below(delay);
         Some(Action::RequestPreVotes { round: self.round })
     }
 

@@ -94,8 +94,8 @@ impl EffectContext {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn retry_after(&self, pause: Duration) {
-        *self.info.next_pause.lock() = Some(pause);
+    pub fn retry_after(&self, delay: Duration) {
+        *self.info.next_pause.lock() = Some(delay);
     }
 
     /// Returns a sequence number that is the same in every attempt, and higher for each later effect of this key, even

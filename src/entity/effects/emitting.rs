@@ -25,7 +25,7 @@ use crate::methods::advice::Emits;
 /// Deadline of one call. It outlasts a move or a failover, because an error would cost the whole attempt.
 const EMIT_WITHIN: Duration = Duration::from_secs(30);
 /// Pauses after calls that have changed nothing.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// An [`EffectContext`] that knows the type of its entity, so that the effect can [emit](Self::emit) that
 /// entity's events.
@@ -113,7 +113,7 @@ impl EffectContext {
 
         let router = self.node_handle().runtime().router();
         let options = CallOptions { within: EMIT_WITHIN, ..CallOptions::default() };
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         // The attempt's time limit terminates this loop.
         loop {
             match router.call(self.key.as_bytes(), CALL, body.clone(), options).await {
@@ -126,8 +126,8 @@ impl EffectContext {
                 }
                 Err(err) => return Err(Error::from(err)),
             }
-            tokio::time::sleep(pause).await;
-            pause = PAUSES.next(pause);
+            tokio::time::sleep(delay).await;
+            delay = RETRY_BACKOFF.next(delay);
         }
     }
 }

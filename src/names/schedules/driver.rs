@@ -39,7 +39,7 @@ const REVIEW_JOB_EVERY: Duration = Duration::from_millis(500);
 /// A failure is stored together with the next attempt if that begins within this time, which saves a replicated write.
 const SHARE_WRITE_WITHIN: Duration = Duration::from_secs(2);
 /// Pauses while the record can't be read or written.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Health shows a record that could not be stored this many times in a row.
 const FAILURES_SHOWN: u32 = 3;
 /// Health shows a missing reply once it delays the next run, but not before this time.
@@ -206,7 +206,7 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self) {
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         loop {
             let is_last = self.board.state.lock().is_finishing;
             self.review_pending();
@@ -218,12 +218,12 @@ impl Driver {
             if is_last {
                 return;
             }
-            pause = if next.is_some() { PAUSES.first } else { PAUSES.next(pause) };
+            delay = if next.is_some() { RETRY_BACKOFF.first } else { RETRY_BACKOFF.next(delay) };
             match next {
                 Some(Next::Run(run)) => self.carry_out(run).await,
                 Some(Next::Wait(wait)) if self.is_of_job() => self.wait(wait, REVIEW_JOB_EVERY).await,
                 Some(Next::Wait(wait)) => self.wait(wait, REVIEW_EVERY).await,
-                None => self.wait(Duration::MAX, pause).await,
+                None => self.wait(Duration::MAX, delay).await,
             }
         }
     }
@@ -446,7 +446,7 @@ impl Driver {
                     self.report(actor.clone(), format!("its schedules wait until they can be stored: {reason}")),
                 );
             }
-            upkeep::sleep(PAUSES.after(failures)).await;
+            upkeep::sleep(RETRY_BACKOFF.after(failures)).await;
         }
         None
     }

@@ -23,7 +23,7 @@ const CONCURRENCY: usize = 64;
 /// Number of partitions that get their next epoch together.
 const RENEWED_AT_ONCE: usize = 1024;
 /// Pauses while a child stops.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 /// Maximum wait until all primaries know that a restore has finished. Calls to a slower primary wait automatically.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -154,14 +154,14 @@ impl Restores {
         names.relocate(&name, self.partitions.call_options().within).await?;
 
         let begun = Instant::now();
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         while names.table().claim(&name).is_some_and(|claim| claim.number == claim_number && claim.node().is_some())
         {
             if begun.elapsed() > within {
                 return Err(Error::failed(format!("the child {name} has not stopped within {within:?}")));
             }
-            sleep(pause).await;
-            pause = PAUSES.next(pause);
+            sleep(delay).await;
+            delay = RETRY_BACKOFF.next(delay);
         }
         Ok(())
     }

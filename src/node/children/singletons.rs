@@ -154,12 +154,12 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         };
 
         failures = failures.saturating_add(1);
-        let pause = RETRIES.pause(failures, random_u64());
-        tracing::warn!(%name, why = %cause, retry_in = ?pause, "singleton not started, this node requests it again");
+        let delay = RETRIES.pause(failures, random_u64());
+        tracing::warn!(%name, why = %cause, retry_in = ?delay, "singleton not started, this node requests it again");
         // No directory has the singleton, so none reports it.
         let actor_tracker = node.runtime().lease_guard().actor_tracker();
         let _reported = trouble.map(|trouble| actor_tracker.report(actor_name(name, spec), trouble, cause));
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }
 

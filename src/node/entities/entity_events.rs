@@ -34,7 +34,7 @@ use crate::node::workers::partition_client::PartitionClient;
 /// flight. Further readers retry after a pause.
 const WAITING_MAX: usize = 4096;
 /// Pauses after requests that failed. The first also follows one that couldn't wait.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 /// Time without an answer after which a reader gets an error.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
@@ -123,7 +123,7 @@ impl EventRequests {
     /// Retries a request until it gets a response.
     async fn next_page(&self, id: &str, after: Option<EventId>) -> Result<Arc<EventPage>> {
         let mut begun = Instant::now();
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         loop {
             let page = match after {
                 Some(after) => self.shared_request(id, after).await,
@@ -136,7 +136,7 @@ impl EventRequests {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {
                     begun = Instant::now();
-                    pause = PAUSES.first;
+                    delay = RETRY_BACKOFF.first;
                 }
                 Err(err) if begun.elapsed() >= SILENT_MAX => {
                     self.partitions.check_served(|| {
@@ -145,8 +145,8 @@ impl EventRequests {
                     return Err(err.into());
                 }
                 Err(_) => {
-                    sleep(pause).await;
-                    pause = PAUSES.next(pause);
+                    sleep(delay).await;
+                    delay = RETRY_BACKOFF.next(delay);
                 }
             }
         }
@@ -183,7 +183,7 @@ impl EventRequests {
         let options = CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() };
         let page = Box::pin(self.request_events(&watch, options)).await?;
         if !watch.waits && page.events.is_empty() {
-            sleep(PAUSES.first).await;
+            sleep(RETRY_BACKOFF.first).await;
         }
         Ok(Some(page))
     }

@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::node::workers::partition_client::{PartitionClient, is_transient};
 
 /// Pauses after requests that failed.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 
 /// The part of a node that runs queries with `#[waits]`.
 pub(crate) struct WaitingQueries {
@@ -53,7 +53,7 @@ impl WaitingQueries {
     }
 
     async fn ask_until_answered(&self, question: &Question, progress: &mut WaitProgress) -> Result<Reply> {
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         loop {
             let older = self.partitions.snapshot().map(|snapshot| snapshot.members_without(Feature::Waits));
             if let Some(older) = older.filter(|older| !older.is_empty()) {
@@ -62,7 +62,7 @@ impl WaitingQueries {
 
             match self.lines.ask(question, progress).await {
                 Ok(Some(reply)) => return Ok(Ok(reply)),
-                Ok(None) => pause = PAUSES.first,
+                Ok(None) => delay = RETRY_BACKOFF.first,
                 // As for any call, these errors are returned immediately. But a wait that has already begun outlasts
                 // them.
                 Err(rejection @ (CallError::Overloaded | CallError::NoQuorum)) if !progress.was_parked => {
@@ -70,8 +70,8 @@ impl WaitingQueries {
                 }
                 Err(failure) if is_transient(&failure) => {
                     progress.failure = Some(failure);
-                    sleep(pause).await;
-                    pause = PAUSES.next(pause);
+                    sleep(delay).await;
+                    delay = RETRY_BACKOFF.next(delay);
                 }
                 Err(failure) => return Ok(Err(failure)),
             }

@@ -10,21 +10,21 @@ use tumen_core::partitions::public_error::CallError;
 use crate::error::{Error, Result};
 
 /// Backoff of a sender while there is no capacity. The receiver has a full mailbox to work on during that time.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
 /// Retries a cast while there is no capacity for it, for at most `within`.
 pub(crate) async fn wait_for_room(within: Duration, cast: impl Fn() -> Result<()>) -> Result<()> {
     // A loop of casts would otherwise keep its thread from the tasks that carry them.
     tokio::task::coop::consume_budget().await;
     let begun = Instant::now();
-    let mut pause = PAUSES.first;
+    let mut delay = RETRY_BACKOFF.first;
     loop {
         match cast() {
             Err(Error::Call(CallError::Overloaded) | Error::Name(NameFailure::QueueFull(_)))
                 if begun.elapsed() < within => {}
             result => return result,
         }
-        tokio::time::sleep(pause.min(within.saturating_sub(begun.elapsed()))).await;
-        pause = PAUSES.next(pause);
+        tokio::time::sleep(delay.min(within.saturating_sub(begun.elapsed()))).await;
+        delay = RETRY_BACKOFF.next(delay);
     }
 }

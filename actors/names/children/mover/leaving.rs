@@ -16,7 +16,7 @@ use crate::upkeep;
 
 /// Delays between plans. Planning is repeated because a directory may assign a child to this node before it learns of
 /// the departure.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// Interval at which a stopping node checks whether the other nodes are stopping too.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
@@ -43,14 +43,14 @@ impl Mover {
 
     async fn move_own_children(&self, members: &[MemberFacts]) {
         let mut unfit = Vec::new();
-        let mut pause = PAUSES.first;
+        let mut delay = RETRY_BACKOFF.first;
         loop {
             let moves = self.plan_own(members, &unfit);
             if !moves.is_empty() {
                 unfit.extend(self.hand_over(moves).await.unfit);
             } else if unfit.is_empty() {
-                upkeep::sleep(pause).await;
-                pause = PAUSES.next(pause);
+                upkeep::sleep(delay).await;
+                delay = RETRY_BACKOFF.next(delay);
             } else {
                 // The remaining children have no better node.
                 unfit.clear();

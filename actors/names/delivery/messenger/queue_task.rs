@@ -19,7 +19,7 @@ const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
 /// The same limit for casts. It is longer, because no sender retries a cast that was overtaken.
 pub(super) const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Delays between messages to an instance that has rejected one.
-const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which a queue checks its holder's pauses and the record of its set, which send no notification.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The longest sleep of any other queue. Its casts have no deadline.
@@ -33,8 +33,8 @@ const YIELDS_AFTER: u32 = 64;
 pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
     let MessengerParts { table, clock, wakeups, .. }: &MessengerParts = &messenger.shared;
     let mut wakeups = wakeups.subscribe();
-    let mut pause = RETRY_PAUSES.first;
-    let mut retry_at = Instant::now() + pause;
+    let mut delay = RETRY_BACKOFF.first;
+    let mut retry_at = Instant::now() + delay;
     let mut instance: Option<FencingToken> = None;
     // Number of sent messages without a result, and since when this number has been the same.
     let mut blocked: Option<(Instant, usize)> = None;
@@ -67,7 +67,7 @@ pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
                 if instance != Some(*number) {
                     instance = Some(*number);
                     instance_seen_at = now;
-                    pause = RETRY_PAUSES.first;
+                    delay = RETRY_BACKOFF.first;
                     blocked = None;
                 }
 
@@ -102,8 +102,8 @@ pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
                 }
 
                 if queue.is_rejected_by(number) {
-                    pause = RETRY_PAUSES.next(pause);
-                    retry_at = now + pause;
+                    delay = RETRY_BACKOFF.next(delay);
+                    retry_at = now + delay;
                 }
                 blocked = None;
 

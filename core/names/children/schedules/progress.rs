@@ -14,7 +14,7 @@ use crate::backoff::Backoff;
 use crate::names::children::job_run::{AttemptResult, JobRun, RunOutcome};
 
 /// Times from the beginning of one attempt to that of the next.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(600));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(600));
 /// A run has this many attempts before a later one that is due takes its place.
 const ATTEMPTS_MIN: u32 = 5;
 /// A clock that is this much behind the last node's counts as right.
@@ -202,7 +202,7 @@ impl ScheduleProgress {
         if self.attempts == 0 {
             return self.next_ms;
         }
-        self.attempted_ms.saturating_add(PAUSES.after(self.attempts).as_millis() as u64)
+        self.attempted_ms.saturating_add(RETRY_BACKOFF.after(self.attempts).as_millis() as u64)
     }
 
     /// Returns whether that run has begun.

@@ -234,8 +234,8 @@ impl Trial {
         let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
         let has_arrived = own_starts.is_some() && moved.is_some_and(|it| it.restarts != self.restarts_before);
         let is_quick = !has_arrived && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
-        let pause = if is_quick { ARRIVES_WITHIN } else { MOVES.pause(self.moves + 1, 0) };
-        if self.moved.is_none() || self.moved_at.elapsed() >= pause {
+        let delay = if is_quick { ARRIVES_WITHIN } else { MOVES.pause(self.moves + 1, 0) };
+        if self.moved.is_none() || self.moved_at.elapsed() >= delay {
             self.moves += u32::from(!is_quick);
             self.misses = if has_arrived { 0 } else { self.misses + 1 };
             self.moved_at = Instant::now();

@@ -157,14 +157,14 @@ async fn store_until(
         let outcome =
             timeout_at(deadline, store_copy(parts, arbitration, copy_client, local_copy, outlook)).await;
         let outcome = outcome.map_err(|_| CopyFailure::Timeout(begun.elapsed()))?;
-        let pause = match outcome {
+        let delay = match outcome {
             Err(CopyFailure::Outrun | CopyFailure::Timeout(_)) => ASK_EVERY,
             Err(CopyFailure::Store(_)) => arbitration.retry_delay(),
             _ => return outcome,
         };
-        if Instant::now() + pause >= deadline {
+        if Instant::now() + delay >= deadline {
             return outcome;
         }
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }

@@ -92,9 +92,9 @@ impl Failbacks {
                 let before = self.nodes.get(member.name()).map_or(0, |failures| failures.count);
                 let factor = before.checked_sub(1).map_or(0, |doublings| 1 << doublings.min(DOUBLINGS_MAX));
                 let count = before.saturating_add(1);
-                let pause = first_pause * factor;
+                let delay = first_pause * factor;
                 let failures =
-                    Failures { count, pause, phase: Phase::Absent, phase_ends_at: now.moment + ABSENT_MAX };
+                    Failures { count, pause: delay, phase: Phase::Absent, phase_ends_at: now.moment + ABSENT_MAX };
                 self.nodes.insert(member.name().clone(), failures);
             } else if let Some(failures) = self.nodes.get_mut(member.name())
                 && failures.phase == Phase::Absent
