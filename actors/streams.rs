@@ -160,9 +160,9 @@ impl Streams {
 
     /// Returns whether the node has capacity for another stream. If not, a rejection is counted.
     pub fn admits(&self) -> bool {
-        let has_room = self.open.load(Ordering::Relaxed) < STREAMS_MAX;
-        self.refused.fetch_add(u64::from(!has_room), Ordering::Relaxed);
-        has_room
+        let has_capacity = self.open.load(Ordering::Relaxed) < STREAMS_MAX;
+        self.refused.fetch_add(u64::from(!has_capacity), Ordering::Relaxed);
+        has_capacity
     }
 
     /// Returns the counts for the metrics.

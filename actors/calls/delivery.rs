@@ -389,7 +389,7 @@ impl Delivery {
 
     /// Charges the message's bytes to the queue of a worker or an entity. Returns `false` if the node has no capacity
     /// for the message.
-    pub(crate) fn take_room(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
+    pub(crate) fn take_capacity(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
         // A cast or a task's message was already accepted by its sender's queue, which forwards only a few messages at
         // a time.
         let entry = if self.is_cast || self.is_from_task { QueueStep::Move } else { QueueStep::Receive };

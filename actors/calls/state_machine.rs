@@ -152,7 +152,7 @@ pub trait DurableLog: Send + Sync + 'static {
     /// # Errors
     ///
     /// One of the partition's replicas is on a node that has run out of capacity.
-    fn check_room(&self) -> Result<(), CallError> {
+    fn check_capacity(&self) -> Result<(), CallError> {
         Ok(())
     }
 
@@ -196,9 +196,9 @@ impl ChangeBuffer {
         self.log.number_floor()
     }
 
-    /// See [`DurableLog::check_room`].
-    pub fn check_room(&self) -> Result<(), CallError> {
-        self.log.check_room()
+    /// See [`DurableLog::check_capacity`].
+    pub fn check_capacity(&self) -> Result<(), CallError> {
+        self.log.check_capacity()
     }
 
     /// Adds one change without field names and calls `apply`.
@@ -215,7 +215,7 @@ impl ChangeBuffer {
         bytes: Bytes,
         apply: impl FnOnce(),
     ) -> Result<(), TooManyChanges> {
-        if !self.changes.has_room(bytes.len()) {
+        if !self.changes.has_capacity(bytes.len()) {
             return Err(TooManyChanges);
         }
         apply();

@@ -95,8 +95,8 @@ impl Partition {
 
     /// Rejects writes that need more space while one of the partition's replicas is on a node that is out of capacity.
     #[inline]
-    pub(super) fn check_room(&self, writes: &Transaction<'_>) -> Result<(), CallError> {
-        if writes.needs_room() { self.log.check_room() } else { Ok(()) }
+    pub(super) fn check_capacity(&self, writes: &Transaction<'_>) -> Result<(), CallError> {
+        if writes.needs_room() { self.log.check_capacity() } else { Ok(()) }
     }
 
     /// Returns when to check again on work that is due at the wall-clock time `due`.

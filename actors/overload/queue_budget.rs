@@ -94,12 +94,12 @@ impl QueueBudget {
     /// Returns whether a queue that holds `queued` bytes may take a message of this size.
     #[inline]
     pub(crate) fn admits(&self, entry: QueueStep, queued: usize, size: usize) -> bool {
-        queued / PAGE == (queued + size) / PAGE || self.has_room(entry, queued, size)
+        queued / PAGE == (queued + size) / PAGE || self.has_capacity(entry, queued, size)
     }
 
     /// Returns whether the budget admits a message. The message itself doesn't have to fit, or else small messages
     /// would starve a large one.
-    fn has_room(&self, entry: QueueStep, queued: usize, size: usize) -> bool {
+    fn has_capacity(&self, entry: QueueStep, queued: usize, size: usize) -> bool {
         if entry == QueueStep::Move || (entry == QueueStep::Receive && queued == 0) {
             return true;
         }

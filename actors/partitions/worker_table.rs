@@ -208,7 +208,7 @@ impl Mailbox {
         let ahead = self.waiting();
         // A cast from this node already counts in its sender's queue.
         let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
-        if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(delivery)) {
+        if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_capacity(delivery)) {
             self.supervised.record_overload();
             delivery.count_rejection(&self.supervised);
             return false;
@@ -228,7 +228,7 @@ impl Mailbox {
         let ahead = self.waiting();
         let room = MAILBOX_LEN_MAX.saturating_sub(ahead);
         let mut refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
-        refused.extend(batch.extract_if(.., |it| it.needs_room(ahead) && !self.find_room(it)));
+        refused.extend(batch.extract_if(.., |it| it.needs_room(ahead) && !self.find_capacity(it)));
         if !refused.is_empty() {
             self.supervised.record_overload();
         }
@@ -247,9 +247,9 @@ impl Mailbox {
 
     /// Charges an application message to the node's budget. Returns `false` if there is no capacity.
     #[cold]
-    fn find_room(&self, delivery: &mut Delivery) -> bool {
+    fn find_capacity(&self, delivery: &mut Delivery) -> bool {
         let Some(load) = &self.load else { return true };
-        self.is_from_runtime(delivery) || delivery.take_room(load, self.supervised.actor_tracker().queue_budget())
+        self.is_from_runtime(delivery) || delivery.take_capacity(load, self.supervised.actor_tracker().queue_budget())
     }
 
     /// Returns whether tumen itself has sent this message. Such messages are limited where they are sent.

@@ -63,10 +63,10 @@ impl CapacityGuard {
     }
 
     /// Returns whether a request has entries that must wait, either for checkpoints or for capacity.
-    pub(super) fn lacks_room_for(&self, request: &Request<Bytes>) -> bool {
+    pub(super) fn lacks_capacity_for(&self, request: &Request<Bytes>) -> bool {
         let Request::Append { fence, entries, in_sync_store_id, .. } = request else { return false };
         // Nothing throttles the writes for an uncounted replica, so check the capacity here.
-        let would_overflow = || in_sync_store_id.is_none() && !self.has_room_for_copy();
+        let would_overflow = || in_sync_store_id.is_none() && !self.has_capacity_for_copy();
         !entries.is_empty()
             && fence.partition.group == GroupId::Users
             && (self.write_gate.is_critical() || would_overflow())
@@ -74,24 +74,24 @@ impl CapacityGuard {
 
     /// The sizes of the write buffer with which a table gets its first files, in bytes.
     pub(super) fn lens_for_first_files(&self, replica_count: usize) -> RangeInclusive<u64> {
-        self.budget.small_table_len(replica_count)..=self.room_for_files()
+        self.budget.small_table_len(replica_count)..=self.capacity_for_files()
     }
 
     /// Returns whether the transfer of a table may continue. It may use the reserve, because it can replace a larger
     /// table.
-    pub(super) fn has_room_for_copy(&self) -> bool {
+    pub(super) fn has_capacity_for_copy(&self) -> bool {
         self.usage
             .load()
             .budgets
             .iter()
-            .all(|budget| budget.room_for_files() > budget.limit.min(1 << 30) / 32)
+            .all(|budget| budget.capacity_for_files() > budget.limit.min(1 << 30) / 32)
     }
 
     /// Number of bytes that new files may take without endangering the journal.
-    pub(super) fn room_for_files(&self) -> u64 {
+    pub(super) fn capacity_for_files(&self) -> u64 {
         let usage = self.usage.load();
         let on_disk = usage.budgets.iter().find(|budget| budget.resource == Resource::Disk);
-        on_disk.map_or(u64::MAX, Budget::room_for_files)
+        on_disk.map_or(u64::MAX, Budget::capacity_for_files)
     }
 
     pub(super) fn is_disk_short(&self) -> bool {

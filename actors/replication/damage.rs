@@ -273,7 +273,7 @@ impl Repairs {
     /// Replaces the files of a table without gaps.
     async fn rewrite(&self, disk: &Disk, replica: &Arc<LocalReplica>) -> Result<(), TableError> {
         let table = replica.table();
-        if table.committed().stream_len(None) > self.capacity.room_for_files() {
+        if table.committed().stream_len(None) > self.capacity.capacity_for_files() {
             return Err(TableError::Postponed("the disk has no room to write the table again".into()));
         }
         let buffer_len = self.capacity.arriving_buffer_len();

@@ -211,8 +211,8 @@ impl WorkOutcomes {
         let _adding = self.adding.lock();
         let mut counters = SortedMap::clone(&self.counters.load());
         let methods = counters.values().filter(|it| it.work == run.work && it.kind == run.kind).count();
-        let has_room = methods < METHODS_MAX && counters.len() < COUNTERS_MAX;
-        let method = if has_room { run.method } else { OTHER };
+        let has_capacity = methods < METHODS_MAX && counters.len() < COUNTERS_MAX;
+        let method = if has_capacity { run.method } else { OTHER };
 
         let new = || {
             Arc::new(Counter {

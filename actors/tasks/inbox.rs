@@ -134,7 +134,7 @@ impl Tasks {
     /// The owner has exited, or its own handler would wait for it.
     pub async fn wait_for_room(&self) -> Result<(), CallError> {
         self.check_caller()?;
-        self.wait_until(|state| state.is_closed || state.inbox.has_room()).await;
+        self.wait_until(|state| state.is_closed || state.inbox.has_capacity()).await;
         self.check_caller()
     }
 
@@ -154,7 +154,7 @@ impl Tasks {
             if state.is_closed {
                 return Err(owner_ended());
             }
-            if !state.inbox.has_room() {
+            if !state.inbox.has_capacity() {
                 return Err(CallError::Overloaded);
             }
             state.inbox.set_bytes(state.inbox.waiting_bytes + sent.size());
@@ -258,7 +258,7 @@ impl Inbox {
         self.waiting_bytes = bytes;
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.waiting.len() < INBOX_LEN_MAX && self.waiting_bytes < INBOX_BYTES_MAX && !self.is_over_budget
     }
 

@@ -62,7 +62,7 @@ impl Spawner {
         watchdog: Option<Watchdog>,
         task: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), SpawnError> {
-        self.check_room(name)?;
+        self.check_capacity(name)?;
         let task = call_chain::caused_by(&call_chain::cause(), name, task);
         self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog, work)));
         Ok(())
@@ -83,7 +83,7 @@ impl Spawner {
         is_owner: bool,
         read_error: fn(&ActorProcessingErr) -> Failure,
     ) -> Result<LinkedActor<A::Msg>, SpawnError> {
-        self.check_room(name)?;
+        self.check_capacity(name)?;
         let owner = self.tasks().0.state.lock().owner.clone().ok_or(SpawnError::OwnerEnded)?;
         let linked = LinkedActor::start(owner, name, registry_name, actor, arguments, read_error).await?;
         self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
@@ -153,7 +153,7 @@ impl Spawner {
         self.tasks.get()
     }
 
-    fn check_room(&self, name: &str) -> Result<(), SpawnError> {
+    fn check_capacity(&self, name: &str) -> Result<(), SpawnError> {
         if !(1..=NAME_LEN_MAX).contains(&name.len()) {
             return Err(SpawnError::NameLength(NAME_LEN_MAX));
         }

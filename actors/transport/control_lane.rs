@@ -186,8 +186,8 @@ impl GatewayState {
     fn handle_system(&mut self, network: &Arc<Network>, link: &Arc<Link>, body: &[u8]) {
         match codec::decode(body, body.len()) {
             Ok(SystemMessage::RequestPass { request_id }) => {
-                let has_room = link.bulk_transfers.load(Ordering::Relaxed) < network.settings.bulks_max;
-                let pass = has_room.then(|| network.issue_pass(link, Lane::Bulk));
+                let has_capacity = link.bulk_transfers.load(Ordering::Relaxed) < network.settings.bulks_max;
+                let pass = has_capacity.then(|| network.issue_pass(link, Lane::Bulk));
                 link.send(&SystemMessage::Pass { request_id, pass });
             }
             Ok(SystemMessage::RequestBypass { request_id }) => {

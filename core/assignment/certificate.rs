@@ -183,9 +183,9 @@ impl<'a> NodeTable<'a> {
             zones.push(zone);
         }
 
-        let room = |cap: u32| zone_sizes.iter().map(|size: &u32| u64::from(*size.min(&cap))).sum::<u64>();
+        let capacity = |cap: u32| zone_sizes.iter().map(|size: &u32| u64::from(*size.min(&cap))).sum::<u64>();
         let mut zone_cap = 1;
-        while room(zone_cap) < u64::from(replicas_per_partition) {
+        while capacity(zone_cap) < u64::from(replicas_per_partition) {
             zone_cap += 1;
         }
 

@@ -39,9 +39,9 @@ impl<'a> LiveNodes<'a> {
                 None => zoneless += 1,
             }
         }
-        let room = |cap: usize| zoneless + members.values().map(|z| z.len().min(cap)).sum::<usize>();
+        let capacity = |cap: usize| zoneless + members.values().map(|z| z.len().min(cap)).sum::<usize>();
         let zone_cap = (1..=replicas_per_partition.max(1))
-            .find(|cap| room(*cap as usize) >= replicas_per_partition as usize)
+            .find(|cap| capacity(*cap as usize) >= replicas_per_partition as usize)
             .unwrap_or(1);
         let mut zones = vec![UNCAPPED_ZONE; nodes.len()];
         let mut zone_count = 0;

@@ -66,9 +66,9 @@ impl Quota {
     pub(in crate::assignment) fn round(&self, held: &[u32]) -> Vec<u32> {
         let mut rounded = self.floor.clone();
         let mut missing = self.total.saturating_sub(rounded.iter().map(|share| u64::from(*share)).sum());
-        let mut room = self.zone_caps.clone();
+        let mut capacity = self.zone_caps.clone();
         for (at, zone) in self.zones.iter().enumerate().filter(|(_, zone)| **zone != UNCAPPED_ZONE) {
-            room[*zone as usize] = room[*zone as usize].saturating_sub(u64::from(rounded[at]));
+            capacity[*zone as usize] = capacity[*zone as usize].saturating_sub(u64::from(rounded[at]));
         }
 
         let mut order: Vec<usize> = (0..rounded.len()).filter(|at| self.remainders[*at].0 > 0).collect();
@@ -89,10 +89,10 @@ impl Quota {
             }
             let zone = self.zones[at];
             if zone != UNCAPPED_ZONE {
-                if room[zone as usize] == 0 {
+                if capacity[zone as usize] == 0 {
                     continue;
                 }
-                room[zone as usize] -= 1;
+                capacity[zone as usize] -= 1;
             }
             rounded[at] += 1;
             missing -= 1;

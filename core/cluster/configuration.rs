@@ -266,7 +266,7 @@ impl Configuration {
         if write.value.is_none() && found.is_none() {
             return Ok(Written { version: self.version, changed: false });
         }
-        if !self.has_room_for(write) {
+        if !self.has_capacity_for(write) {
             return Err(Refused::Full);
         }
 
@@ -323,7 +323,7 @@ impl Configuration {
         ConfigVersion(self.version.0.saturating_sub(self.write_ids.len() as u64))
     }
 
-    fn has_room_for(&self, write: &Write) -> bool {
+    fn has_capacity_for(&self, write: &Write) -> bool {
         let Some(value) = &write.value else { return true };
         let previous = self.entries.get(&write.key);
         let added = cost(&write.key, value);

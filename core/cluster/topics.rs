@@ -136,7 +136,7 @@ impl Topics {
         if body.len() > MESSAGE_LEN_MAX {
             return Err(PublishError::TooLong { len: body.len() });
         }
-        if retain && !self.has_room(&self.this.node, topic.as_str(), body.len()) {
+        if retain && !self.has_capacity(&self.this.node, topic.as_str(), body.len()) {
             return Err(PublishError::Full { topics: RETAINED_TOPICS_MAX, bytes: RETAINED_BYTES_MAX });
         }
 
@@ -323,7 +323,7 @@ impl Topics {
     }
 
     /// Returns whether a node may retain this number of bytes on a topic, in place of its present value there.
-    fn has_room(&self, publisher: &NodeName, topic: &str, len: usize) -> bool {
+    fn has_capacity(&self, publisher: &NodeName, topic: &str, len: usize) -> bool {
         let others = self.topics.iter().filter(|(other, _)| other.as_str() != topic);
         let values = others.filter_map(|(_, state)| state.values.get(publisher));
         let (topics, bytes) =
@@ -352,7 +352,7 @@ impl Topics {
         packet: IncomingMessage<'_>,
     ) -> Result<Vec<Action>, PacketError> {
         let IncomingMessage { series, number, retain, topic, body } = packet;
-        if retain && !self.has_room(&from.node, topic, body.len()) {
+        if retain && !self.has_capacity(&from.node, topic, body.len()) {
             return Err(PacketError::RetainsTooMuch { publisher: from.clone() });
         }
         let topic = match self.topics.get_key_value(topic) {

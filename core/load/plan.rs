@@ -182,8 +182,8 @@ impl<'a> Problem<'a> {
         if item.cost <= self.too_hot && item.cost <= 2.0 * (from.load - from.bound) {
             let relieved = from.load / from.weight / AIM;
             let fits = |to: &Draft| {
-                let room = (AIM * to.bound).max(TOLERANCE * item.cost);
-                to.load + item.cost <= room.min(relieved * to.weight)
+                let capacity = (AIM * to.bound).max(TOLERANCE * item.cost);
+                to.load + item.cost <= capacity.min(relieved * to.weight)
             };
             if let Some(to) = emptiest(item, drafts, &fits) {
                 return Some(to);

@@ -222,7 +222,7 @@ impl<T> Limit<T> {
     /// Returns the next request that gets a permit. [`Self::release`] must follow for it.
     pub fn grant_next(&mut self, now: MonotonicTime) -> Option<T> {
         let firsts = self.turns.iter().filter_map(BTreeMap::first_key_value);
-        let (turn, tenant) = firsts.filter(|(turn, _)| self.has_room(turn.first)).min()?;
+        let (turn, tenant) = firsts.filter(|(turn, _)| self.has_capacity(turn.first)).min()?;
         let ticket = turn.first;
         let tenant = tenant.clone();
         self.advance_totals(now);
@@ -311,10 +311,10 @@ impl<T> Limit<T> {
         })
     }
 
-    fn has_room(&self, ticket: Ticket) -> bool {
+    fn has_capacity(&self, ticket: Ticket) -> bool {
         let size = self.size.concurrent;
         let for_effects = if self.has_calls { most_of(size) } else { size };
-        self.permits.has_room(ticket, size, for_effects)
+        self.permits.has_capacity(ticket, size, for_effects)
             && (!ticket.priority.is_rebuild || self.permits.rebuilds < most_of(for_effects))
     }
 
@@ -336,7 +336,7 @@ impl<T> Limit<T> {
                 self.turns[line].remove(&turn);
             }
             if let Some((&first, _)) = share.queues[line].first_key_value()
-                && share.permits.has_room(first, size, for_effects)
+                && share.permits.has_capacity(first, size, for_effects)
             {
                 let turn =
                     Turn { priority: first.priority, running: held, number: share.served_at[line], first };
@@ -363,7 +363,7 @@ impl Size {
 }
 
 impl Permits {
-    const fn has_room(&self, ticket: Ticket, size: u32, for_effects: u32) -> bool {
+    const fn has_capacity(&self, ticket: Ticket, size: u32, for_effects: u32) -> bool {
         let is_within_part = ticket.line == HANDLERS || self.effects < for_effects;
         (self.running < size && is_within_part) || ticket.priority.depth.0 > self.depths.deepest()
     }

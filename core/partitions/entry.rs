@@ -93,7 +93,7 @@ impl Changes {
     #[inline]
     pub fn push_change(&mut self, change: Change) -> Result<(), TooManyChanges> {
         let len = change.payload.encoded_len();
-        if !self.has_room(len) {
+        if !self.has_capacity(len) {
             return Err(TooManyChanges);
         }
         self.bytes_len += len;
@@ -103,7 +103,7 @@ impl Changes {
 
     /// True if the entry has capacity for another change of this length.
     #[inline]
-    pub fn has_room(&self, len: usize) -> bool {
+    pub fn has_capacity(&self, len: usize) -> bool {
         self.list.len() < CHANGES_MAX && len <= CHANGES_LEN_MAX - self.bytes_len
     }
 

@@ -494,8 +494,8 @@ fn most_in_one_zone(places: &[ReplicaLocation<'_>]) -> usize {
 /// one.
 fn least_in_one_zone(eligible: &[ReplicaLocation<'_>], replicas: usize) -> usize {
     let sizes = zone_sizes(eligible);
-    let room = |most: usize| sizes.iter().map(|size| most.min(*size)).sum::<usize>();
-    (0..replicas).find(|most| room(*most) >= replicas).unwrap_or(replicas)
+    let capacity = |most: usize| sizes.iter().map(|size| most.min(*size)).sum::<usize>();
+    (0..replicas).find(|most| capacity(*most) >= replicas).unwrap_or(replicas)
 }
 
 fn describe((generation, version, steps): SnapshotOrder) -> String {

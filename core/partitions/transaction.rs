@@ -26,10 +26,10 @@ pub struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    /// Begins the writes of this kind of worker. Their bytes are deducted from `room`.
+    /// Begins the writes of this kind of worker. Their bytes are deducted from `capacity`.
     #[inline]
-    pub fn begin(kind: &'a KindId, room: &'a mut usize) -> Self {
-        Self { kind, room, changes: Changes::default(), added: 0, deleted: 0 }
+    pub fn begin(kind: &'a KindId, capacity: &'a mut usize) -> Self {
+        Self { kind, room: capacity, changes: Changes::default(), added: 0, deleted: 0 }
     }
 
     /// Replaces a record, and deletes the collections that it no longer owns.
@@ -86,7 +86,7 @@ impl<'a> Transaction<'a> {
     /// Reserves `growth` bytes for messages, which get their numbers when the entry is logged. No write may follow.
     pub fn reserve(&mut self, growth: usize) -> Result<(), CallError> {
         self.grow(Part::Entities, growth)?;
-        if self.changes.has_room(growth + MOVES_OVERHEAD) { Ok(()) } else { Err(too_long()) }
+        if self.changes.has_capacity(growth + MOVES_OVERHEAD) { Ok(()) } else { Err(too_long()) }
     }
 
     /// True if the transaction adds more than it deletes. A full node rejects only such writes, so that users can still

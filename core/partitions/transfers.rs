@@ -174,7 +174,7 @@ impl TransferQueue {
             if load.total + started.len() as u32 >= self.limits.total_max {
                 break;
             }
-            if load.has_room(&self.limits, &waiting.handover) {
+            if load.has_capacity(&self.limits, &waiting.handover) {
                 load.add(&waiting.handover);
                 started.push(at);
             } else {
@@ -239,7 +239,7 @@ impl Load {
         self.to.insert(handover.to.clone(), limits.to_node_max);
     }
 
-    fn has_room(&self, limits: &Limits, handover: &Handover) -> bool {
+    fn has_capacity(&self, limits: &Limits, handover: &Handover) -> bool {
         let of = |counts: &SortedMap<NodeName, u32>, node| counts.get(node).copied().unwrap_or(0);
         of(&self.from, &handover.from) < limits.from_node_max
             && of(&self.to, &handover.to) < limits.to_node_max

@@ -101,7 +101,7 @@ impl Exchange {
         let Some(state) = self.topics.get_mut(topic) else { return };
         let key = AnnouncementKey::Topic(topic.clone());
         for (node, peer) in &self.peers {
-            if !peer.queue.has_express_room(&key) {
+            if !peer.queue.has_express_capacity(&key) {
                 let start = ReceivedPosition { publisher: peer.id.clone(), position: Position::default() };
                 state.last_received.insert(node.clone(), start);
             }

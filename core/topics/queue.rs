@@ -146,12 +146,12 @@ impl MessageQueue {
 
     /// Adds a message. Returns false if the queue is full.
     pub(super) fn push(&mut self, bytes: Bytes, count_request: Option<u64>, full_at: usize) -> bool {
-        let has_room = self.messages_len + bytes.len() <= full_at;
-        if has_room {
+        let has_capacity = self.messages_len + bytes.len() <= full_at;
+        if has_capacity {
             self.messages_len += bytes.len();
             self.messages.push_back(QueuedMessage { bytes, count_request });
         }
-        has_room
+        has_capacity
     }
 
     /// Adds a message even if the queue is full.
@@ -221,7 +221,7 @@ impl MessageQueue {
         key: &AnnouncementKey,
         put: impl FnOnce(&mut BytesMut),
     ) -> Option<Arc<Batch>> {
-        if self.in_flight.is_none() || self.waits_for_retry || !self.has_express_room(key) {
+        if self.in_flight.is_none() || self.waits_for_retry || !self.has_express_capacity(key) {
             return None;
         }
         let key = self.announcements.take(key)?;
@@ -233,7 +233,7 @@ impl MessageQueue {
         Some(self.next_batch(head, Vec::new()))
     }
 
-    pub(super) fn has_express_room(&self, key: &AnnouncementKey) -> bool {
+    pub(super) fn has_express_capacity(&self, key: &AnnouncementKey) -> bool {
         let count =
             if key.is_topic() { self.express_topics } else { self.express.len() - self.express_topics };
         count < EXPRESS_MAX

@@ -142,7 +142,7 @@ impl Items {
 
     /// Puts or deletes an item.
     pub(super) fn write(&mut self, row: Row) -> Result<()> {
-        self.check_room(change_len(&row))?;
+        self.check_capacity(change_len(&row))?;
         self.write_unchecked(row);
         Ok(())
     }
@@ -167,7 +167,7 @@ impl Items {
     }
 
     /// Checks that the handler may write this many further bytes.
-    pub(super) fn check_room(&self, len: usize) -> Result<()> {
+    pub(super) fn check_capacity(&self, len: usize) -> Result<()> {
         if self.inner.lock().changes_len.saturating_add(len) > CHANGES_LEN_MAX {
             return Err(Error::invalid(
                 "a handler may write at most 8 MiB of items; write them in several calls",

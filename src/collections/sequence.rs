@@ -42,7 +42,7 @@ impl<T> Sequence<T> {
             return Ok(());
         }
         // One check covers all deletions, so that a rejection leaves the sequence unchanged.
-        self.items.check_room((self.len() - kept.len()).saturating_mul(DELETION_LEN))?;
+        self.items.check_capacity((self.len() - kept.len()).saturating_mul(DELETION_LEN))?;
         for index in (0..kept.start).chain(kept.end..self.len()) {
             self.items.write_unchecked(Row::deletion(&self.key(index)));
         }

@@ -186,7 +186,7 @@ impl<C> ChildContext<C> {
 
         let stored = stored_names(node, &key_of(self.name()));
         let active = self.schedules.activate();
-        active.check_room(name, stored)?;
+        active.check_capacity(name, stored)?;
 
         active.messages.insert(name.to_owned(), message);
         active.board.set(name, times);
@@ -213,7 +213,7 @@ impl<C> ChildContext<C> {
 
 impl Active {
     /// Rejects a schedule that would not fit into the record with the `stored` ones.
-    fn check_room(&self, name: &str, mut stored: Vec<String>) -> Result<(), String> {
+    fn check_capacity(&self, name: &str, mut stored: Vec<String>) -> Result<(), String> {
         stored.retain(|it| !self.board.knows(it));
         let has_place = self.messages.contains_key(name) || stored.iter().any(|it| it == name);
         if has_place || self.messages.len() + stored.len() < SCHEDULES_MAX {

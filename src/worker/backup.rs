@@ -114,7 +114,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         Err(data) => return Err(refused(format!("its parts would lack {data}"))),
     }
 
-    let mut room = len_max as usize;
+    let mut capacity = len_max as usize;
     let mut before: Option<Vec<u8>> = None;
     for (key, change) in worker.parts(&after) {
         if before.as_ref().is_some_and(|before| *before >= key) {
@@ -132,11 +132,11 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         let change = encode_backup(&change)
             .map_err(|err| refused(format!("the change for the key \"{}\" {err}", key.escape_ascii())))?;
         let len = key.len() + change.len();
-        if len > room && !page.parts.is_empty() {
+        if len > capacity && !page.parts.is_empty() {
             page.more = true;
             break;
         }
-        room = room.saturating_sub(len);
+        capacity = capacity.saturating_sub(len);
         page.parts.push(Part { key: key.into(), change });
     }
 
@@ -144,18 +144,18 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     encode_backup(&page).map_err(|err| refused(format!("a part {err}")))
 }
 
-/// Reads about `room` bytes of the key-value store.
-fn read_values(table: &Table, after: &[u8], mut room: usize) -> Result<Parts, CallError> {
+/// Reads about `capacity` bytes of the key-value store.
+fn read_values(table: &Table, after: &[u8], mut capacity: usize) -> Result<Parts, CallError> {
     let mut page = Parts::default();
     for scanned in table.values_and_gaps(after) {
         match scanned? {
             Scanned::Gap(range) => page.missing.push(range.to_string()),
-            Scanned::Row(row) if row.as_bytes().len() > room && !page.parts.is_empty() => {
+            Scanned::Row(row) if row.as_bytes().len() > capacity && !page.parts.is_empty() => {
                 page.more = true;
                 break;
             }
             Scanned::Row(row) => {
-                room = room.saturating_sub(row.as_bytes().len());
+                capacity = capacity.saturating_sub(row.as_bytes().len());
                 page.parts.push(value_part(&row).map_err(|err| CallError::Rejected(err.to_string().into()))?);
             }
         }

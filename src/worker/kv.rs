@@ -214,7 +214,7 @@ impl Kv {
     }
 
     fn replace(&mut self, previous: Option<&Row>, row: Row, cx: &mut Context<Self>) -> Result<()> {
-        let changes = cx.prepare_value(previous, row.clone(), self.values.room())?;
+        let changes = cx.prepare_value(previous, row.clone(), self.values.free_capacity())?;
         if !cx.has_tables() {
             return compat::kv::commit(self, &row, cx);
         }
@@ -333,16 +333,16 @@ impl Query<Get> for Kv {
 impl Query<Scan> for Kv {
     fn query(&self, Scan { after }: Scan) -> Result<Page> {
         let mut page = Page::default();
-        let mut room = PAGE_LEN_MAX;
+        let mut capacity = PAGE_LEN_MAX;
         for row in self.values.after(after.as_deref()) {
             let key = row.key();
             let value = kept_in(&row).value;
             let len = key.len() + value.bytes.len() + value.content_type.len();
-            if len > room && !page.entries.is_empty() {
+            if len > capacity && !page.entries.is_empty() {
                 page.more = true;
                 break;
             }
-            room = room.saturating_sub(len);
+            capacity = capacity.saturating_sub(len);
             page.entries.push((Bytes::copy_from_slice(key), value));
         }
         self.values.take_failure().map_err(|error| Error::Storage(error.into()))?;

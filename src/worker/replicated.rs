@@ -252,7 +252,7 @@ impl<W: Replicated> Context<W> {
     /// earlier changes were. For [`Error::NodeFull`], see [`Replicated::needs_room`].
     pub fn commit(&mut self, worker: &mut W, change: W::Change) -> Result<()> {
         if !self.has_committed && W::needs_room(&change) {
-            self.check_room()?;
+            self.check_capacity()?;
         }
         let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
         let encoding = encoding_of::<W>(changes.encoding());
@@ -277,11 +277,11 @@ impl<W: Replicated> Context<W> {
     }
 
     /// Rejects the current message if a replica of the partition is on a full node.
-    pub(crate) fn check_room(&self) -> Result<()> {
+    pub(crate) fn check_capacity(&self) -> Result<()> {
         if !self.is_handling_message {
             return Ok(());
         }
-        self.changes.as_ref().map_or(Ok(()), ChangeBuffer::check_room).map_err(Error::from)
+        self.changes.as_ref().map_or(Ok(()), ChangeBuffer::check_capacity).map_err(Error::from)
     }
 
     /// True if changes may be rows.
@@ -296,11 +296,11 @@ impl<W: Replicated> Context<W> {
 
     /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have capacity for
     /// them.
-    pub(crate) fn prepare_value(&self, previous: Option<&Row>, row: Row, mut room: usize) -> Result<Changes> {
-        let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut room);
+    pub(crate) fn prepare_value(&self, previous: Option<&Row>, row: Row, mut capacity: usize) -> Result<Changes> {
+        let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut capacity);
         transaction.replace_value(previous, row)?;
         if transaction.needs_room() {
-            self.check_room()?;
+            self.check_capacity()?;
         }
         Ok(transaction.finish())
     }

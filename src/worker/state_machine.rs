@@ -101,7 +101,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             self.unknown = UnknownData::NONE;
             return Ok(Completeness::Complete);
         }
-        self.unknown.check_room().map_err(MachineError::unreadable)?;
+        self.unknown.check_capacity().map_err(MachineError::unreadable)?;
 
         let mut completeness = Completeness::Complete;
         let mut read = |change: &Change| -> Result<(W::Change, Option<Reading>), MachineError> {

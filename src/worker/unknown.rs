@@ -142,7 +142,7 @@ impl UnknownData {
 
     /// Fails if no further change can be kept. The replica then keeps its log, as for any change that it can't read.
     #[inline]
-    pub(super) fn check_room(&self) -> Result<(), UnknownDataError> {
+    pub(super) fn check_capacity(&self) -> Result<(), UnknownDataError> {
         self.check_replay_len(2 * REPLAY_LEN_MAX)
     }
 

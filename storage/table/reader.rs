@@ -282,7 +282,7 @@ impl<'a> Reader<'a> {
     /// Number of bytes by which a part may still grow, if it has at most `len_max`. If every member has a disk, rows that can
     /// move into files do not count.
     #[inline]
-    pub fn room(&self, part: Part, len_max: usize) -> usize {
+    pub fn free_capacity(&self, part: Part, len_max: usize) -> usize {
         let is_lifted = self.stored().is_some_and(|stored| stored.files.lifts_limit());
         let len = |part| match is_lifted {
             true => self.rows().resident_len(part) + self.logged_len(part),

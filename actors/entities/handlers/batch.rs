@@ -77,7 +77,7 @@ impl HandlerBatch {
             admitted: Vec::new(),
             running: FuturesUnordered::new(),
             ended: Vec::new(),
-            room: records.room(),
+            room: records.free_capacity(),
         }
     }
 
@@ -119,7 +119,7 @@ impl HandlerBatch {
     pub(crate) fn open(&mut self, records: &Records) -> bool {
         let has_work = !self.admitted.is_empty() || self.has_ended();
         if has_work {
-            self.room = records.room();
+            self.room = records.free_capacity();
         }
         has_work
     }

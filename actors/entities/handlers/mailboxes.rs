@@ -57,7 +57,7 @@ impl Mailboxes {
         activation: &mut Activation,
         mut delivery: Delivery,
     ) {
-        if activation.queue.len() >= QUEUE_LEN_MAX || !find_room(partition, activation, &mut delivery) {
+        if activation.queue.len() >= QUEUE_LEN_MAX || !find_capacity(partition, activation, &mut delivery) {
             partition.supervised.actor_tracker().record_overload(&ActorName::entity(&activation.id));
             delivery.count_rejection(&partition.supervised);
             return delivery.reply(Err(CallError::Overloaded));
@@ -119,7 +119,7 @@ impl Mailboxes {
 
 /// Charges a call's bytes to its entity instead of its partition, so that a slow entity doesn't use up the capacity of
 /// the other entities.
-fn find_room(partition: &Partition, activation: &Activation, delivery: &mut Delivery) -> bool {
+fn find_capacity(partition: &Partition, activation: &Activation, delivery: &mut Delivery) -> bool {
     delivery.charge = None;
     if !delivery.needs_room(activation.queue.len()) {
         return true;
@@ -128,7 +128,7 @@ fn find_room(partition: &Partition, activation: &Activation, delivery: &mut Deli
     // Only the queued calls refer to the entity's counter, so an entity without a queue needs no memory for one.
     let last = activation.queue.iter().rev().find_map(|call| call.delivery.charge.as_ref());
     let load = last.map(|charge| Arc::clone(&charge.load)).unwrap_or_default();
-    delivery.take_room(&load, partition.supervised.actor_tracker().queue_budget())
+    delivery.take_capacity(&load, partition.supervised.actor_tracker().queue_budget())
 }
 
 /// The call chains of the handlers that wait in an entity's queue.

@@ -46,10 +46,10 @@ impl EntityHost {
         let entity = self.active[place].for_turn();
         let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
         let kind = self.active[place].kind.name;
-        let has_room = self.lanes.admits_call(kind, self.partition.supervised.actor_tracker().threads())
+        let has_capacity = self.lanes.admits_call(kind, self.partition.supervised.actor_tracker().threads())
             && !self.would_prolong_stop(kind, message, &delivery);
-        let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
-        let allowed = self.admit(&delivery).and(room).inspect_err(|rejection| turn.note_rejection(rejection));
+        let capacity = if has_capacity { Ok(()) } else { Err(CallError::Overloaded) };
+        let allowed = self.admit(&delivery).and(capacity).inspect_err(|rejection| turn.note_rejection(rejection));
         if let Err(rejection) = allowed.and_then(|()| turn.admit(&mut delivery)) {
             return delivery.reply(Err(rejection));
         }

@@ -179,7 +179,7 @@ impl EntityHost {
             entry.reserve(moves.growth())?;
         }
         // The capacity check comes last, so that it covers the record, the items and the messages together.
-        self.partition.check_room(&entry)?;
+        self.partition.check_capacity(&entry)?;
 
         ended.changes = entry.finish();
         ended.record = Some(record);

@@ -223,8 +223,8 @@ fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, Call
     if batch.running_len() > 0 || !partition.log.has_tables() {
         return Err(CallError::Overloaded);
     }
-    let mut room = 0;
-    let mut changes = partition.records.begin_entry(&mut room);
+    let mut capacity = 0;
+    let mut changes = partition.records.begin_entry(&mut capacity);
     changes.clear(MessageLocation::COLLECTIONS.into_iter().chain([IDS_IN_FILES]))?;
     Ok(changes.finish())
 }
@@ -235,8 +235,8 @@ fn drop_ids(partition: &Partition) -> Result<(), CallError> {
     let deletions: Vec<Row> =
         id_rows(partition.records.table()).map(|row| Row::deletion(row.key())).collect();
     for rows in deletions.chunks(IDS_AT_ONCE) {
-        let mut room = 0;
-        let mut entry = partition.records.begin_entry(&mut room);
+        let mut capacity = 0;
+        let mut entry = partition.records.begin_entry(&mut capacity);
         entry.write_items(ItemChanges::of(MARKS, rows.iter().cloned()).into(), 0)?;
         partition.lock_log().finish(None, entry.finish())?;
     }
@@ -266,10 +266,10 @@ fn restoring(
 ) -> Result<Restoring, CallError> {
     partition.check_first_entity()?;
 
-    let mut room = partition.records.room();
+    let mut capacity = partition.records.free_capacity();
     let mut replaced = Replaced::new();
     let mut moves = Moves::default();
-    let mut changes = partition.records.begin_entry(&mut room);
+    let mut changes = partition.records.begin_entry(&mut capacity);
 
     for bytes in parts {
         let part = ExportPart::decode(bytes).ok_or_else(malformed)?;
@@ -333,7 +333,7 @@ fn restoring(
         changes.reserve(moves.growth())?;
     }
 
-    partition.check_room(&changes)?;
+    partition.check_capacity(&changes)?;
     Ok(Restoring { changes: changes.finish(), moves, replaced })
 }
 

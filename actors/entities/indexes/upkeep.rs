@@ -341,9 +341,9 @@ fn log(
     partition: &Partition,
     write: impl FnOnce(&mut Transaction<'_>) -> Result<(), CallError>,
 ) -> Result<(), CallError> {
-    let mut room = partition.records.room();
-    let mut entry = partition.records.begin_entry(&mut room);
+    let mut capacity = partition.records.free_capacity();
+    let mut entry = partition.records.begin_entry(&mut capacity);
     write(&mut entry)?;
-    partition.check_room(&entry)?;
+    partition.check_capacity(&entry)?;
     partition.lock_log().finish(None, entry.finish())
 }

@@ -99,7 +99,7 @@ fn add_batch(
         return Err(malformed());
     }
     let Some((last, _)) = batch.letters.last() else { return Ok(()) };
-    check_room(partition, messages, batch.source, moves)?;
+    check_capacity(partition, messages, batch.source, moves)?;
 
     // The entry's own marks come first, because they are newer than the logged ones.
     let newest =
@@ -117,15 +117,15 @@ fn add_batch(
 /// Rejects a batch while the partition depends on a node that is out of capacity. There is an exception if the source
 /// partition depends on such a node too: the messages then only change location, and must move in order to be handled.
 /// They are admitted as fast as the inboxes drain.
-fn check_room(
+fn check_capacity(
     partition: &Partition,
     messages: &MessageStore,
     source: u32,
     moves: &Moves,
 ) -> Result<(), CallError> {
-    let Err(err) = partition.log.check_room() else { return Ok(()) };
+    let Err(err) = partition.log.check_capacity() else { return Ok(()) };
     let (_, waiting) = messages.inboxes.size();
-    let is_move = !partition.log.has_room_in(PartitionId::user(source));
+    let is_move = !partition.log.has_capacity_in(PartitionId::user(source));
     if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(err) }
 }
 
@@ -137,7 +137,7 @@ fn log_accepted(partition: &Partition, messages: &mut MessageStore, is_held: boo
             return Err(CallError::Overloaded);
         }
         partition.check_first_entity()?;
-        partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
+        partition.records.begin_entry(&mut partition.records.free_capacity()).reserve(moves.growth())?;
         messages.log_moves(partition, moves, "")?;
     }
     encode_reply(&Receipt { full: messages.inboxes.full().clone() })
@@ -192,8 +192,8 @@ fn posting(
         messages.shared.check_budget("", posted.name, false)?;
     }
     let moves = Moves { added: vec![(due.map_or(MessageLocation::Inbox, MessageLocation::Delayed), message)], ..Moves::default() };
-    partition.log.check_room()?;
-    partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
+    partition.log.check_capacity()?;
+    partition.records.begin_entry(&mut partition.records.free_capacity()).reserve(moves.growth())?;
 
     if let Some(note) = &mut delivery.key_note {
         note.protect_message(id);

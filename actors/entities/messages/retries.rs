@@ -71,7 +71,7 @@ pub(crate) fn judge(
 ) -> Option<Moves> {
     let message = DurableMessage::decode(&failed.bytes)?;
     let dropped = || Moves { removed: [(MessageLocation::Inbox, failed.number)].into(), ..Moves::default() };
-    let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
+    let lacks_capacity = matches!(verdict, Verdict::LacksRoom(_));
     let (reason, retry_for) = match verdict {
         // Returning the message would create the very entity that it must not create.
         Verdict::NoReceiver if message.from == message.to => return Some(dropped()),
@@ -104,7 +104,7 @@ pub(crate) fn judge(
         message.to,
         failed.number,
         reason.clone(),
-        lacks_room,
+        lacks_capacity,
         delay,
     )?;
     if partition.now.messages.since(failure.since) >= retry_for {

@@ -37,7 +37,7 @@ impl Exports {
     pub(crate) fn handle(&self, now: Instant, table: &Table, body: &[u8]) -> Reply {
         let Export { only, after, len_max } = codec::decode_body(body).map_err(|_| malformed())?;
         let mut page = ExportPage::default();
-        let mut room = PAGE_LEN_MAX.min(len_max as usize);
+        let mut capacity = PAGE_LEN_MAX.min(len_max as usize);
 
         if let Some(PartlyRead { mark, read }) = after.within {
             // The map's lock must be released at the end of this statement, because reading a page may wait for the
@@ -87,8 +87,8 @@ impl Exports {
                 }
             }
 
-            room = room.saturating_sub(page.parts[first..].iter().map(Bytes::len).sum());
-            if within.is_some() || room == 0 && records.peek().is_some() {
+            capacity = capacity.saturating_sub(page.parts[first..].iter().map(Bytes::len).sum());
+            if within.is_some() || capacity == 0 && records.peek().is_some() {
                 page.next = Some(Cursor { id: record.id().to_owned(), within });
                 break;
             }

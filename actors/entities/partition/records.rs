@@ -160,13 +160,13 @@ impl Records {
     }
 
     /// Number of bytes by which the partition may still grow.
-    pub(crate) fn room(&self) -> usize {
-        self.read().room(Part::Entities, PARTITION_LEN_MAX)
+    pub(crate) fn free_capacity(&self) -> usize {
+        self.read().free_capacity(Part::Entities, PARTITION_LEN_MAX)
     }
 
-    /// Begins a log entry, which takes its bytes from `room`.
-    pub(crate) fn begin_entry<'a>(&'a self, room: &'a mut usize) -> Transaction<'a> {
-        Transaction::begin(&self.kind, room)
+    /// Begins a log entry, which takes its bytes from `capacity`.
+    pub(crate) fn begin_entry<'a>(&'a self, capacity: &'a mut usize) -> Transaction<'a> {
+        Transaction::begin(&self.kind, capacity)
     }
 
     /// Updates the counts after the change from `previous` to `record` was logged.

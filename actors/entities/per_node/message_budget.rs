@@ -59,14 +59,14 @@ impl MessageBudget {
     pub(crate) fn full_count(&self) -> usize {
         let unused = self.use_by_nobody();
         // No share exceeds the total.
-        if (BudgetUse { of_sender: unused.total, of_name: unused.total, ..unused }).has_room() {
+        if (BudgetUse { of_sender: unused.total, of_name: unused.total, ..unused }).has_capacity() {
             return 0;
         }
 
         let [no_sender, _] = shares_of("", "");
         let is_full = |share: &Share, len: usize| match share {
-            Share::Sender(_) => *share != no_sender && !BudgetUse { of_sender: len, ..unused }.has_room(),
-            Share::Name(_) => !BudgetUse { of_name: len, ..unused }.has_room(),
+            Share::Sender(_) => *share != no_sender && !BudgetUse { of_sender: len, ..unused }.has_capacity(),
+            Share::Name(_) => !BudgetUse { of_name: len, ..unused }.has_capacity(),
         };
         self.time_slices.lock().iter().filter(|(share, len)| is_full(share, **len)).count()
     }

@@ -160,7 +160,7 @@ impl<'a> Follower<'a> {
         let count = usize::from(self.effect.is_none());
         let previous_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
         let growth = message.len().saturating_sub(previous_len);
-        if !self.messages.shared.effects().has_room(self.id, self.name, count, growth) {
+        if !self.messages.shared.effects().has_capacity(self.id, self.name, count, growth) {
             return Err(self.refuse());
         }
 
@@ -309,8 +309,8 @@ pub(crate) fn log_abandoned(
     effects: &[Effect],
 ) -> Result<(), CallError> {
     let mut moves = Moves::default();
-    let mut room = usize::MAX;
-    let mut entry = partition.records.begin_entry(&mut room);
+    let mut capacity = usize::MAX;
+    let mut entry = partition.records.begin_entry(&mut capacity);
     for effect in effects {
         let DurableMessage { name, from, .. } = effect.letter();
         remove(messages, effect, ceiling_of(effect), &mut moves);

@@ -82,7 +82,7 @@ impl Rounds {
             }
 
             let due =
-                all.iter().find(|it| it.has_rounds() && has_room(partition, messages, &it.registration));
+                all.iter().find(|it| it.has_rounds() && has_capacity(partition, messages, &it.registration));
             let Some(due) = due else { return !all.iter().any(Followed::has_rounds) };
             self.next = Some(prepare(partition, due));
         }
@@ -91,7 +91,7 @@ impl Rounds {
 
 /// Returns whether there is capacity for another round. Cursors stay in memory, and rebuilds must leave capacity for
 /// the cursors of handlers.
-fn has_room(
+fn has_capacity(
     partition: &Partition,
     messages: &MessageStore,
     Registration { kind, name, .. }: &Registration,
@@ -169,11 +169,11 @@ fn log_round(
         )
     };
 
-    let mut room = partition.records.room();
-    let mut entry = partition.records.begin_entry(&mut room);
+    let mut capacity = partition.records.free_capacity();
+    let mut entry = partition.records.begin_entry(&mut capacity);
     entry.write_items(progress.into(), 0)?;
     entry.reserve(moves.growth())?;
-    partition.check_room(&entry)?;
+    partition.check_capacity(&entry)?;
     messages.log(
         &mut partition.lock_log(),
         MessageEntry { changes: entry.finish(), moves, ..MessageEntry::default() },

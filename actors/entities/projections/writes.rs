@@ -151,8 +151,8 @@ impl Projections {
         }
 
         let rows = self.followed.iter().map(|followed| followed.registration.to_row());
-        let mut room = 0;
-        let mut entry = partition.records.begin_entry(&mut room);
+        let mut capacity = 0;
+        let mut entry = partition.records.begin_entry(&mut capacity);
         entry.write_items(ItemChanges::of(MARKS, rows).into(), 0)?;
         partition.lock_log().finish(None, entry.finish())?;
         self.is_unlogged = false;
@@ -289,8 +289,8 @@ impl Projections {
                 continue;
             }
 
-            let mut room = 0;
-            let mut entry = partition.records.begin_entry(&mut room);
+            let mut capacity = 0;
+            let mut entry = partition.records.begin_entry(&mut capacity);
             entry.clear([owed_collection(name)])?;
             entry.write_items(
                 ItemChanges::of(MARKS, [Row::deletion(&Registration::key_of(name))]).into(),

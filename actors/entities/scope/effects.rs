@@ -56,7 +56,7 @@ impl EntityScope {
 
         let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
         let len = self.outgoing.produced_len() + message.len();
-        if !self.outgoing.messages.effects().has_room(&self.id, posted.name, count, len) {
+        if !self.outgoing.messages.effects().has_capacity(&self.id, posted.name, count, len) {
             return Err(RejectReason::BacklogFull.error(format!(
                 "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
                 self.id, posted.name

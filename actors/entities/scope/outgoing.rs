@@ -59,8 +59,8 @@ impl SharedMessages {
     /// Checks that the node has memory for another message with this sender and name.
     pub(crate) fn check_budget(&self, sender: &str, name: &str, is_draining: bool) -> Result<(), CallError> {
         let used = self.0.budget.use_by(sender, name);
-        let has_room = if is_draining { used.has_room_to_drain() } else { used.has_room() };
-        if has_room {
+        let has_capacity = if is_draining { used.has_capacity_to_drain() } else { used.has_capacity() };
+        if has_capacity {
             return Ok(());
         }
         Err(RejectReason::BacklogFull.error(format!(
@@ -87,7 +87,7 @@ impl SharedMessages {
     /// Checks that an entity may have `len` more bytes of delayed messages.
     pub(crate) fn check_delayed(&self, table: &Table, entity: &str, len: usize) -> Result<(), CallError> {
         let used = table.read().messages_len(MessageLocation::DELAYED);
-        if self.delayed().has_room(entity, len, used) {
+        if self.delayed().has_capacity(entity, len, used) {
             return Ok(());
         }
         Err(RejectReason::BacklogFull.error(format!(

@@ -126,7 +126,7 @@ impl Starts {
     }
 
     fn admit(&mut self) {
-        while self.waiting.first_key_value().is_some_and(|((urgency, _), _)| self.has_room(*urgency))
+        while self.waiting.first_key_value().is_some_and(|((urgency, _), _)| self.has_capacity(*urgency))
             && let Some(((_, ticket), (child, admit))) = self.waiting.pop_first()
         {
             self.running.insert(ticket, Start { child, loans: Arc::default() });
@@ -136,7 +136,7 @@ impl Starts {
         }
     }
 
-    fn has_room(&self, urgency: Urgency) -> bool {
+    fn has_capacity(&self, urgency: Urgency) -> bool {
         if urgency != Urgency::Actor {
             return self.running.len() < self.limit;
         }

@@ -28,7 +28,7 @@ impl Runtime {
         let tables = runtime.replication.tables();
         let fullest =
             |used: &dyn Fn(&Table) -> usize, limit| ratio(tables.iter().map(used).max().unwrap_or(0), limit);
-        let part = |part, limit| fullest(&|table| limit - table.read().room(part, limit), limit);
+        let part = |part, limit| fullest(&|table| limit - table.read().free_capacity(part, limit), limit);
         let location = |location, limit| fullest(&|table| table.read().messages_len(location), limit);
 
         let mut all = vec![

@@ -55,7 +55,7 @@ impl WriteGate {
 
     /// Returns an error for a write that needs more space, if the partition depends on a replica on a full node.
     #[inline]
-    pub(crate) fn check_room(&self, partition: PartitionId) -> Result<(), CallError> {
+    pub(crate) fn check_capacity(&self, partition: PartitionId) -> Result<(), CallError> {
         if self.has_limits.load(Ordering::Relaxed)
             && let Some(Some(rejection)) = self.limits.load().partitions.get(&partition)
         {

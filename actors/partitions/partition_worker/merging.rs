@@ -38,7 +38,7 @@ const ENTRY_LEN_MAX: usize = 1 << 20;
 /// A state of at least this many bytes is read on a blocking thread, so that it doesn't delay other tasks.
 const BLOCKING_LEN_MIN: usize = 256 << 10;
 /// Maximum wait for capacity in the log. After that, the sender has to retry the merge.
-const ROOM_WITHIN: Duration = Duration::from_secs(5);
+const CAPACITY_WITHIN: Duration = Duration::from_secs(5);
 /// Interval at which the log is checked for capacity.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
@@ -120,7 +120,7 @@ impl PartitionWorker {
     /// Waits until the log has capacity. The entries that are waiting for other replicas drain without this worker's
     /// help.
     async fn wait_for_room<'a>(&self, log: &'a WorkerLog) -> Result<RunningRequest<'a>, AttemptOutcome> {
-        let until = Instant::now() + ROOM_WITHIN;
+        let until = Instant::now() + CAPACITY_WITHIN;
         loop {
             match log.begin_request(self.lease_guard.now(), None) {
                 Err(AttemptOutcome::Reply(Err(CallError::Overloaded))) if Instant::now() < until => {

@@ -100,8 +100,8 @@ pub struct RunningRequest<'a> {
 
 impl WorkerLog {
     /// Returns whether a partition may grow, as far as this node knows.
-    pub(crate) fn has_room_in(&self, partition: PartitionId) -> bool {
-        self.services.capacity.write_gate().check_room(partition).is_ok()
+    pub(crate) fn has_capacity_in(&self, partition: PartitionId) -> bool {
+        self.services.capacity.write_gate().check_capacity(partition).is_ok()
     }
 
     pub(super) fn new(
@@ -623,8 +623,8 @@ impl DurableLog for WorkerLog {
         self.services.replicas.kinds().common_encoding().get()
     }
 
-    fn check_room(&self) -> Result<(), CallError> {
-        self.services.capacity.write_gate().check_room(self.fence.partition)
+    fn check_capacity(&self) -> Result<(), CallError> {
+        self.services.capacity.write_gate().check_capacity(self.fence.partition)
     }
 
     fn number_floor(&self) -> u64 {

@@ -36,7 +36,7 @@ pub(super) struct LoggedRows {
 pub(super) struct Keys<'a> {
     reader: Reader<'a>,
     /// Before the switch of formats: whether the sessions have capacity for another key.
-    room_in_sessions: Option<bool>,
+    capacity_in_sessions: Option<bool>,
 }
 
 impl LoggedRows {
@@ -59,8 +59,8 @@ impl LoggedRows {
         self.overlay.log(position, self.kinds.changes_in(entry));
     }
 
-    pub(super) fn keys(&self, room_in_sessions: Option<bool>) -> Keys<'_> {
-        Keys { reader: self.table().read(), room_in_sessions }
+    pub(super) fn keys(&self, capacity_in_sessions: Option<bool>) -> Keys<'_> {
+        Keys { reader: self.table().read(), capacity_in_sessions }
     }
 
     /// Returns the entries that delete expired keys, and that tell the next primary the age of the others.
@@ -109,7 +109,7 @@ impl LoggedRows {
     ) -> Result<Vec<LogEntry>, CallError> {
         self.by_owner = None;
         let reader = self.overlay.table().read();
-        if reader.room(Part::Runtime, KEYS_LEN_MAX) == 0 {
+        if reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) == 0 {
             return Err(refused(
                 "a partition has no room for further idempotency keys; restore --without keys",
             ));
@@ -195,7 +195,7 @@ impl KeyRows for Keys<'_> {
         self.reader.runtime_row(key).cloned()
     }
 
-    fn has_room(&self) -> bool {
-        self.room_in_sessions.unwrap_or_else(|| self.reader.room(Part::Runtime, KEYS_LEN_MAX) > 0)
+    fn has_capacity(&self) -> bool {
+        self.capacity_in_sessions.unwrap_or_else(|| self.reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) > 0)
     }
 }

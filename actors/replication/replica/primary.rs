@@ -247,10 +247,10 @@ impl PrimaryState {
     ) -> Result<(), AttemptOutcome> {
         // A note may need an entry of its own.
         let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
-        let room = self.pending_entries_max.saturating_sub(u64::from(has_note));
+        let capacity = self.pending_entries_max.saturating_sub(u64::from(has_note));
         // Reject before the handler runs. A rejection afterwards would leave the worker's state ahead of the log, and
         // the worker would have to restart.
-        if self.lag() >= room {
+        if self.lag() >= capacity {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
 
@@ -262,7 +262,7 @@ impl PrimaryState {
         let commit_index = position_of(self.logic.own_replica(), self.logic.commit_index());
         let verdict = match &mut *identity {
             RequestIdentity::Keyed(keyed) => {
-                let keys = rows.keys(self.room_in_sessions());
+                let keys = rows.keys(self.capacity_in_sessions());
                 let note = key_note.take().map(|note| *note);
                 let checked = self.open_requests.check_keyed(sessions, &keys, commit_index, *keyed, note);
                 let verdict;
@@ -636,7 +636,7 @@ impl PrimaryState {
 
     /// Returns whether there is no capacity for another idempotency key.
     pub(crate) fn are_keys_full(&self) -> bool {
-        self.rows.as_ref().is_some_and(|rows| !rows.keys(self.room_in_sessions()).has_room())
+        self.rows.as_ref().is_some_and(|rows| !rows.keys(self.capacity_in_sessions()).has_capacity())
     }
 
     /// Entries may have waited for what has happened at this time.
@@ -728,7 +728,7 @@ impl PrimaryState {
     }
 
     /// Before the switch of formats: whether the sessions have capacity for another idempotency key.
-    fn room_in_sessions(&self) -> Option<bool> {
+    fn capacity_in_sessions(&self) -> Option<bool> {
         let sessions = self.sessions.as_ref()?;
         if self.kinds.has_tables() {
             return None;

@@ -129,7 +129,7 @@ impl Purge<'_> {
             return Ok(());
         };
         let len = merge.input_len().saturating_sub(replica.table().sizes().garbage);
-        self.wait_for(|| self.check_room(len)).await?;
+        self.wait_for(|| self.check_capacity(len)).await?;
         self.disk.files.write(move || merge.run()).await?;
 
         // A repair or a transfer that has begun in the meantime discards the merged run.
@@ -185,7 +185,7 @@ impl Purge<'_> {
     async fn rewrite_store(&self) -> Result<(), Obstacle> {
         let len: u64 = self.parts.replicas.all().iter().map(|replica| replica.disk_usage().state_len).sum();
         // redb doubles a file that is full.
-        self.wait_for(|| self.check_room(2 * len)).await?;
+        self.wait_for(|| self.check_capacity(2 * len)).await?;
         let store = self.disk.store.clone();
         Ok(task::spawn_blocking(move || store.rewrite()).await.map_err(io::Error::from)??)
     }
@@ -209,8 +209,8 @@ impl Purge<'_> {
         }
     }
 
-    fn check_room(&self, len: u64) -> Result<(), Obstacle> {
-        if len > self.parts.capacity.room_for_files() { Err(Obstacle::NoRoom(len)) } else { Ok(()) }
+    fn check_capacity(&self, len: u64) -> Result<(), Obstacle> {
+        if len > self.parts.capacity.capacity_for_files() { Err(Obstacle::NoRoom(len)) } else { Ok(()) }
     }
 
     fn check_running(&self) -> Result<(), StoreError> {

@@ -192,13 +192,13 @@ impl<'a> TableUpkeep<'a> {
 
         let is_short = self.capacity.is_disk_short();
         let now = upkeep::now();
-        if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.room_for_files() < 2 * SMALL_MERGE_LEN {
+        if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.capacity_for_files() < 2 * SMALL_MERGE_LEN {
             // Two concurrent merges could use up the space that the journal needs.
             return None;
         }
         // The other merge task may need space too.
         let len_max =
-            len_max.min(self.capacity.room_for_files() / if len_max > SMALL_MERGE_LEN { 1 } else { 2 });
+            len_max.min(self.capacity.capacity_for_files() / if len_max > SMALL_MERGE_LEN { 1 } else { 2 });
 
         tables.into_iter().find_map(|(sizes, partition, table)| {
             let checkpoints = table.read().checkpoints();

@@ -192,14 +192,14 @@ impl Disk {
         let usages: Vec<_> = replicas.iter().map(|replica| replica.disk_usage()).collect();
         let is_long = |log_len: u64| log_len > self.limits().rewrite_len;
         let costs = usages.iter().map(|it| it.log_len + if is_long(it.log_len) { it.state_len } else { 0 });
-        let mut room = spare_len + 2 * costs.sum::<u64>();
+        let mut capacity = spare_len + 2 * costs.sum::<u64>();
 
         let mut lens = self.journal.segment_lens().into_iter().rev();
         let mut first = lens.next().map_or(0, |(present, _)| present);
         for (number, len) in lens {
-            let Some(left) = room.checked_sub(len) else { break };
+            let Some(left) = capacity.checked_sub(len) else { break };
             first = number;
-            room = left;
+            capacity = left;
         }
 
         for (replica, usage) in replicas.iter().zip(usages) {

@@ -88,7 +88,7 @@ impl FrameReceiver {
                 // The primary resends its request, and by then this node may have a snapshot that lists the primary.
                 continue;
             }
-            if self.capacity.lacks_room_for(&request) {
+            if self.capacity.lacks_capacity_for(&request) {
                 // The primary resends its request.
                 continue;
             }

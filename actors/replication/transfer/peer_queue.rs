@@ -418,9 +418,9 @@ impl<P: Perform> FrameSender<P> {
                 continue;
             }
 
-            let catch_up_room = burst.len_left.saturating_sub(catch_up_len);
+            let catch_up_capacity = burst.len_left.saturating_sub(catch_up_len);
             let batch = replica.lock_primary().map_or(NextBatch::Empty, |mut primary| {
-                primary.take_batch(now, &self.queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room)
+                primary.take_batch(now, &self.queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_capacity)
             });
             match batch {
                 NextBatch::Empty => {}

@@ -208,7 +208,7 @@ impl StateReceiver {
         let mut arriving = self.begin_arriving(header).await?;
         loop {
             let block =
-                source.take_block(incoming).await.and_then(|block| match self.capacity.has_room_for_copy() {
+                source.take_block(incoming).await.and_then(|block| match self.capacity.has_capacity_for_copy() {
                     true => Ok(block),
                     false => Err(ReceiveError::NoRoom),
                 });

@@ -14,8 +14,8 @@ pub(super) fn fill(draft: &mut LayoutDraft<'_>) {
             }
             let salt = mix(u64::from(partition), draft.missing_replicas(partition) as u64);
             let ghost = (draft.ghosts.row(partition).iter().copied())
-                .filter(|node| underfilled.room(*node) > 0 && draft.can_place(partition, *node))
-                .max_by_key(|node| underfilled.room(*node));
+                .filter(|node| underfilled.free_capacity(*node) > 0 && draft.can_place(partition, *node))
+                .max_by_key(|node| underfilled.free_capacity(*node));
             let legal = |node| draft.can_place(partition, node);
             let Some(node) = ghost.or_else(|| underfilled.pick(salt, usize::MAX, legal)) else { break };
             draft.place(partition, node);

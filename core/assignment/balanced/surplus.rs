@@ -65,7 +65,7 @@ fn return_to_ghosts(
     for partition in 0..draft.partitions {
         for at in 0..draft.ghosts.row(partition).len() {
             let receiver = draft.ghosts.row(partition)[at];
-            if underfilled.room(receiver) == 0 {
+            if underfilled.free_capacity(receiver) == 0 {
                 continue;
             }
             let is_needed_primary =

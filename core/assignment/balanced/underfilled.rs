@@ -19,13 +19,13 @@ pub(super) struct UnderfilledNodes {
 
 impl UnderfilledNodes {
     pub(super) fn of(draft: &LayoutDraft<'_>) -> Self {
-        let room: Vec<u32> =
+        let capacity: Vec<u32> =
             (draft.target.iter().zip(&draft.load)).map(|(t, l)| t.saturating_sub(*l)).collect();
-        let top = room.iter().max().map_or(0, |room| *room as usize);
+        let top = capacity.iter().max().map_or(0, |capacity| *capacity as usize);
         let mut underfilled =
-            Self { buckets: vec![Vec::new(); top + 1], index_in_bucket: vec![0; room.len()], room, len: 0 };
+            Self { buckets: vec![Vec::new(); top + 1], index_in_bucket: vec![0; capacity.len()], room: capacity, len: 0 };
         for node in 0..draft.live.len() {
-            if underfilled.room(node) > 0 {
+            if underfilled.free_capacity(node) > 0 {
                 underfilled.len += 1;
                 underfilled.add_to_bucket(node);
             }
@@ -37,7 +37,7 @@ impl UnderfilledNodes {
         self.len == 0
     }
 
-    pub(super) fn room(&self, node: u32) -> u32 {
+    pub(super) fn free_capacity(&self, node: u32) -> u32 {
         self.room[node as usize]
     }
 

@@ -88,15 +88,15 @@ impl Shares {
     /// capacity of the zones and by the total.
     pub(super) fn min_moves(&self, held: &[u32]) -> u64 {
         let count = self.zones.iter().max().map_or(0, |last| last + 1);
-        let mut room = vec![self.zone_cap; count];
+        let mut capacity = vec![self.zone_cap; count];
         let mut eligible = vec![0; count];
         let mut kept = 0;
         for (node, zone) in self.zones.iter().enumerate() {
-            room[*zone] = room[*zone].saturating_sub(u64::from(self.floor[node]));
+            capacity[*zone] = capacity[*zone].saturating_sub(u64::from(self.floor[node]));
             eligible[*zone] += u64::from(self.has_remainder[node] && held[node] > self.floor[node]);
             kept += u64::from(held[node].min(self.floor[node]));
         }
-        let more: u64 = room.iter().zip(&eligible).map(|(room, eligible)| *room.min(eligible)).sum();
+        let more: u64 = capacity.iter().zip(&eligible).map(|(capacity, eligible)| *capacity.min(eligible)).sum();
         self.total.saturating_sub(kept + more.min(self.rounded_up()))
     }
 }

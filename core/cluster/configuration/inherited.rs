@@ -26,15 +26,15 @@ impl Configuration {
             return Vec::new();
         }
         let mut pieces = vec![Inherited { version, entries: Vec::new() }];
-        let mut room = cost_max;
+        let mut capacity = cost_max;
         for (key, entry) in &self.entries {
             let costs = cost(key, &entry.value);
             let last = pieces.len() - 1;
-            if costs > room && !pieces[last].entries.is_empty() {
+            if costs > capacity && !pieces[last].entries.is_empty() {
                 pieces.push(Inherited { version, entries: Vec::new() });
-                room = cost_max;
+                capacity = cost_max;
             }
-            room = room.saturating_sub(costs);
+            capacity = capacity.saturating_sub(costs);
             if let Some(piece) = pieces.last_mut() {
                 piece.entries.push((key.clone(), entry.clone()));
             }

@@ -626,7 +626,7 @@ impl Reason {
                 vec![("full", *full), ("messages", *messages), ("seconds", *seconds)]
             }
             Self::FullAndLeftOut { limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", 0)],
-            Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
+            Self::ShortOfRoom { room: capacity, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *capacity)],
             Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
             Self::ProjectionStuck { seconds, .. } | Self::ClockSkewed { seconds, .. } => {
                 vec![("seconds", *seconds)]
@@ -877,13 +877,13 @@ impl fmt::Display for Reason {
                 ByteSize(*limit),
                 resource.advice()
             ),
-            Self::ShortOfRoom { node, resource, room, limit, .. } => {
+            Self::ShortOfRoom { node, resource, room: capacity, limit, .. } => {
                 let what = resource.name();
-                let room = ByteSize(*room);
+                let capacity = ByteSize(*capacity);
                 let limit = ByteSize(*limit);
                 write!(
                     f,
-                    "the {what} of {node} is almost full, {room} of {limit} are left for data; {}",
+                    "the {what} of {node} is almost full, {capacity} of {limit} are left for data; {}",
                     resource.advice()
                 )
             }

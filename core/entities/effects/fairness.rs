@@ -221,7 +221,7 @@ impl Turns {
     }
 
     /// Returns whether an entity may add `count` effects with `len` bytes.
-    pub(super) fn has_room(&self, entity: &str, count: usize, len: usize) -> bool {
+    pub(super) fn has_capacity(&self, entity: &str, count: usize, len: usize) -> bool {
         self.fits(self.shares.get(entity).unwrap_or(&Share::default()), count, len)
     }
 

@@ -422,8 +422,8 @@ impl Ledger {
     }
 
     /// Returns whether an entity may add `count` effects of a kind, with `len` bytes.
-    pub fn has_room(&self, entity: &str, name: &str, count: usize, len: usize) -> bool {
-        self.find_kind(entity, name).is_none_or(|kind| self.kinds[kind].turns.has_room(entity, count, len))
+    pub fn has_capacity(&self, entity: &str, name: &str, count: usize, len: usize) -> bool {
+        self.find_kind(entity, name).is_none_or(|kind| self.kinds[kind].turns.has_capacity(entity, count, len))
     }
 
     /// Returns whether an effect counts as waiting. Unless it is failing, it doesn't while it runs or is queued behind

@@ -28,14 +28,14 @@ impl BudgetUse {
     }
 
     /// Returns whether the message may be added. The heaviest users are rejected first.
-    pub const fn has_room(&self) -> bool {
+    pub const fn has_capacity(&self) -> bool {
         let free = self.limit.saturating_sub(self.total);
         self.of_name < free && self.of_sender < free / 2
     }
 
-    /// Like `has_room`, for a message that the handler of another durable message sends. The total doesn't count,
+    /// Like `has_capacity`, for a message that the handler of another durable message sends. The total doesn't count,
     /// because it includes the messages that wait for this handler.
-    pub const fn has_room_to_drain(&self) -> bool {
+    pub const fn has_capacity_to_drain(&self) -> bool {
         self.of_name < self.limit / 4 * 3 && self.of_sender < self.limit / 2
     }
 }

@@ -44,14 +44,14 @@ impl DelayedShares {
     }
 
     /// Returns whether an entity may add `len` bytes to a partition that has `used`.
-    pub fn has_room(&self, entity: &str, len: usize, used: usize) -> bool {
+    pub fn has_capacity(&self, entity: &str, len: usize, used: usize) -> bool {
         self.fits(stable_hash(entity.as_bytes()), len, used)
     }
 
     /// Number of entities that have no capacity for a message of the maximum size. At least one, if a new entity would
     /// have none.
     pub fn full_count(&self, used: usize) -> usize {
-        let is_crowded = !self.has_room("", MESSAGE_LEN_MAX, used);
+        let is_crowded = !self.has_capacity("", MESSAGE_LEN_MAX, used);
         self.large
             .iter()
             .filter(|owner| !self.fits(**owner, MESSAGE_LEN_MAX, used))

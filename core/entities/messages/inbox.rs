@@ -69,7 +69,7 @@ pub struct Failure {
     /// Reason of the last.
     pub why: String,
     /// True if that reason is a full node.
-    lacks_room: bool,
+    lacks_capacity: bool,
 }
 
 impl Inboxes {
@@ -148,7 +148,7 @@ impl Inboxes {
         id: &str,
         number: Number,
         reason: String,
-        lacks_room: bool,
+        lacks_capacity: bool,
         own_pause: impl FnOnce(u32) -> Option<Duration>,
     ) -> Option<&Failure> {
         // The messages of other senders continue.
@@ -156,17 +156,17 @@ impl Inboxes {
         let inbox = self.by_id.get_mut(id)?;
         let message = inbox.take(number)?;
         let sender = Sender::of(&message);
-        let failure = Failure { since: now, count: 0, why: String::new(), lacks_room };
+        let failure = Failure { since: now, count: 0, why: String::new(), lacks_capacity };
         let first = Failing { letter: message, failure, paused_until: None, behind: Vec::new() };
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
         // Time in which the message waited for free capacity doesn't count against it.
-        if failure.lacks_room && !lacks_room {
+        if failure.lacks_capacity && !lacks_capacity {
             failure.since = now;
         }
         failure.count = failure.count.saturating_add(1);
         failure.why = reason;
-        failure.lacks_room = lacks_room;
+        failure.lacks_capacity = lacks_capacity;
 
         let until = now + own_pause(failure.count).unwrap_or_else(|| PAUSE.after(failure.count));
         if let Some(previous) = paused_until.replace(until) {

@@ -94,7 +94,7 @@ impl<T> Outbox<T> {
     /// # Errors
     /// Returns the message if a limit is reached.
     pub fn push(&mut self, message: Outgoing<T>) -> Result<(), T> {
-        if !self.has_room(message.actor) {
+        if !self.has_capacity(message.actor) {
             return Err(message.item);
         }
         self.add(message);
@@ -103,12 +103,12 @@ impl<T> Outbox<T> {
 
     /// Returns whether a further message to this actor is within the limits.
     #[inline]
-    pub fn has_room(&self, actor: u64) -> bool {
+    pub fn has_capacity(&self, actor: u64) -> bool {
         !self.usage.reaches(NODE_MAX)
             && self.usage_by_actor.get(&actor).is_none_or(|usage| !usage.reaches(ACTOR_MAX))
     }
 
-    /// Adds a message for which there is [capacity](Self::has_room). Returns true if no other message to its actor
+    /// Adds a message for which there is [capacity](Self::has_capacity). Returns true if no other message to its actor
     /// waits for a batch.
     #[inline]
     pub fn add(&mut self, message: Outgoing<T>) -> bool {

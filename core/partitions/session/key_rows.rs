@@ -47,7 +47,7 @@ pub trait KeyRows {
     fn get(&self, key: &[u8]) -> Option<Row>;
 
     /// Returns whether a new key may be stored.
-    fn has_room(&self) -> bool;
+    fn has_capacity(&self) -> bool;
 }
 
 /// The record of one key.

@@ -186,7 +186,7 @@ impl OpenRequests {
             None if sessions.keys.contains_key(&keyed.key) => {
                 sessions.check(&self.limits, commit_position, &identity)
             }
-            None if rows.has_room() => RequestVerdict::Run,
+            None if rows.has_capacity() => RequestVerdict::Run,
             None => RequestVerdict::Overloaded,
         });
 
@@ -327,8 +327,8 @@ impl OpenRequests {
         if *number < client.lowest || matches!(reply, Err(CallError::NotReady)) {
             return;
         }
-        let has_room = client.bytes < self.limits.session_bytes_max.min(UNLOGGED_LEN_MAX);
-        let unlogged = UnloggedReply { log_end, reply: has_room.then(|| reply.clone()) };
+        let has_capacity = client.bytes < self.limits.session_bytes_max.min(UNLOGGED_LEN_MAX);
+        let unlogged = UnloggedReply { log_end, reply: has_capacity.then(|| reply.clone()) };
         client.bytes += unlogged.bytes_len();
         client.unlogged.insert(*number, unlogged);
     }

@@ -372,7 +372,7 @@ impl KeyedLog {
         bytes: &[u8],
     ) -> Result<RequestVerdict, keys::KeyConflict> {
         let request = Keyed::new(b"k", MessageId(1), bytes).unwrap();
-        let rows = NoRows { has_room: !self.requests.are_keys_full(&self.sessions) };
+        let rows = NoRows { has_capacity: !self.requests.are_keys_full(&self.sessions) };
         let (keyed, verdict) = self.requests.check_keyed(
             &self.sessions,
             &rows,
@@ -391,7 +391,7 @@ impl KeyedLog {
 
 /// The table before the switch of formats.
 struct NoRows {
-    has_room: bool,
+    has_capacity: bool,
 }
 
 impl key_rows::KeyRows for NoRows {
@@ -399,8 +399,8 @@ impl key_rows::KeyRows for NoRows {
         None
     }
 
-    fn has_room(&self) -> bool {
-        self.has_room
+    fn has_capacity(&self) -> bool {
+        self.has_capacity
     }
 }
 

@@ -365,10 +365,10 @@ impl NameClient {
     ) -> Result<()> {
         let encoded = EncodedMessage::new(&self.sender, &message)?;
         drop(message);
-        self.cast_when_room(to, encoded, within).await
+        self.cast_when_capacity(to, encoded, within).await
     }
 
-    async fn cast_when_room(
+    async fn cast_when_capacity(
         &self,
         to: Recipient<'_>,
         encoded: EncodedMessage,

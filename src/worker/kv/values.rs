@@ -123,8 +123,8 @@ impl Values {
     }
 
     /// Number of bytes by which the partition may still grow.
-    pub(super) fn room(&self) -> usize {
-        self.table.read().room(Part::Values, TABLE_LEN_MAX)
+    pub(super) fn free_capacity(&self) -> usize {
+        self.table.read().free_capacity(Part::Values, TABLE_LEN_MAX)
     }
 
     /// Returns the row that gives a key this value, with the next version above `floor`.

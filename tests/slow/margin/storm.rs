@@ -89,8 +89,8 @@ async fn check_rest(cluster: &TestCluster, zones: &[usize]) {
     let voters = if zones.len() < 5 { 3 } else { 5 };
     let sizes: Vec<usize> = (0..4).map(|zone| zones.iter().filter(|it| **it == zone).count()).collect();
     let has_three_zones = sizes.iter().filter(|size| **size > 0).count() >= 3;
-    let has_room = sizes.iter().map(|size| (*size).min(voters / 2)).sum::<usize>() >= voters;
-    let best = (1, usize::from(has_three_zones && has_room));
+    let has_capacity = sizes.iter().map(|size| (*size).min(voters / 2)).sum::<usize>() >= voters;
+    let best = (1, usize::from(has_three_zones && has_capacity));
 
     margin_within(cluster, 60 * SECOND, |it| {
         (it.survives.nodes, it.survives.zones) == best && it.shortfall.is_none()

@@ -173,15 +173,15 @@ impl Background {
     /// The rule of the reference: effects leave a quarter to calls, and rebuilds a quarter of the rest to live work.
     fn may_begin(&self, sort: Sort, tenant: &str, running: &[Job]) -> bool {
         let most_of = |permits: usize| (permits * 3 / 4).max(1);
-        let has_room = |jobs: &[&Job], permits: usize| {
+        let has_capacity = |jobs: &[&Job], permits: usize| {
             jobs.len() < permits && jobs.iter().filter(|job| job.0 != Sort::Call).count() < most_of(permits)
         };
 
         let all: Vec<&Job> = running.iter().collect();
         let own: Vec<&Job> = running.iter().filter(|(_, key)| tenant_of(key) == tenant).collect();
         let rebuilds = running.iter().filter(|job| job.0 == Sort::Rebuild).count();
-        has_room(&all, self.permits)
-            && self.per_tenant.is_none_or(|permits| has_room(&own, permits))
+        has_capacity(&all, self.permits)
+            && self.per_tenant.is_none_or(|permits| has_capacity(&own, permits))
             && (sort != Sort::Rebuild || rebuilds < most_of(most_of(self.permits)))
     }
 }

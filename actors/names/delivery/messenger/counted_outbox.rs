@@ -19,9 +19,9 @@ impl<T> CountedOutbox<T> {
     }
 
     #[inline]
-    pub(super) fn has_room(&self, actor: u64, entry: QueueStep, body_len: usize) -> bool {
+    pub(super) fn has_capacity(&self, actor: u64, entry: QueueStep, body_len: usize) -> bool {
         let queued = self.bytes_by_actor.get(&actor).copied().unwrap_or(0);
-        self.outbox.has_room(actor) && self.budget.admits(entry, queued, queued_size(body_len))
+        self.outbox.has_capacity(actor) && self.budget.admits(entry, queued, queued_size(body_len))
     }
 
     /// See [`Outbox::add`].

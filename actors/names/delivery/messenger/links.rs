@@ -173,7 +173,7 @@ impl Links {
         let members = self.members.read();
         let link = members.get(&to.node)?.link.as_ref()?;
         let mut guard = link.outbox.lock();
-        let outbox = guard.as_mut().filter(|outbox| outbox.has_room(to.actor, QueueStep::Send, bytes))?;
+        let outbox = guard.as_mut().filter(|outbox| outbox.has_capacity(to.actor, QueueStep::Send, bytes))?;
 
         let (origin, permit, cast) = take()?;
         let item = Pending::Direct(origin, permit, cast);
@@ -246,7 +246,7 @@ impl Link {
             drop(guard);
             return item.end(AttemptResult::lost(CallError::NotReady, DropReason::NodeLost));
         };
-        if !outbox.has_room(actor, entry, bytes) {
+        if !outbox.has_capacity(actor, entry, bytes) {
             drop(guard);
             return item.end(AttemptResult::of(Err(CallError::Overloaded)));
         }

@@ -40,7 +40,7 @@ impl foca::Codec<Identity> for Codec {
 
         let indirect_peer = indirect_peer.map_or(&[][..], Identity::bytes);
         let len = header.src.bytes().len() + header.dst.bytes().len() + indirect_peer.len() + 4;
-        ensure_room(&buf, len)?;
+        ensure_capacity(&buf, len)?;
 
         buf.put_slice(header.src.bytes());
         buf.put_u16_le(header.src_incarnation);
@@ -91,7 +91,7 @@ impl foca::Codec<Identity> for Codec {
         member: &foca::Member<Identity>,
         buf: impl BufMut,
     ) -> Result<(), PacketError> {
-        ensure_room(&buf, member.id().bytes().len() + 3)?;
+        ensure_capacity(&buf, member.id().bytes().len() + 3)?;
         put_member(buf, member.id(), member.incarnation(), member.state());
         Ok(())
     }
@@ -104,7 +104,7 @@ impl foca::Codec<Identity> for Codec {
     }
 }
 
-fn ensure_room(buf: &impl BufMut, len: usize) -> Result<(), PacketError> {
+fn ensure_capacity(buf: &impl BufMut, len: usize) -> Result<(), PacketError> {
     if buf.remaining_mut() < len { Err(PacketError::Malformed("no room")) } else { Ok(()) }
 }
 

@@ -5,7 +5,7 @@
 
 /// The length is a multiple of this, so that it seldom changes. A node with less data has no ballast.
 const STEP: u64 = 1 << 20;
-/// Bounds of the margin on top of a merge's space. It exceeds what [`Budget::room_for_files`](super::Budget) leaves to
+/// Bounds of the margin on top of a merge's space. It exceeds what [`Budget::capacity_for_files`](super::Budget) leaves to
 /// the journal.
 const MARGIN_MIN: u64 = 3 << 20;
 const MARGIN_MAX: u64 = 128 << 20;
@@ -27,7 +27,7 @@ pub struct BallastNeeds {
 
 impl BallastNeeds {
     /// The working space that the node needs to reclaim the space of any deletion.
-    pub fn working_room(&self) -> u64 {
+    pub fn working_capacity(&self) -> u64 {
         self.largest + self.margin()
     }
 
@@ -40,7 +40,7 @@ impl BallastNeeds {
         // worthwhile.
         let for_merge = if self.garbage >= self.largest / 16 { self.largest } else { 0 };
         let spare = available.saturating_sub(self.margin() + self.unsaved + for_merge);
-        self.working_room().next_multiple_of(STEP).min(spare / STEP * STEP)
+        self.working_capacity().next_multiple_of(STEP).min(spare / STEP * STEP)
     }
 
     fn margin(&self) -> u64 {
@@ -62,7 +62,7 @@ mod tests {
                 assert!(calm.wanted_len(held) + STEP > largest, "{calm:?}");
                 let kept = BallastNeeds { garbage: data / 8, ..calm }.wanted_len(held);
                 let usage = DiskUsage { used: data + kept, free: held - kept, ..DiskUsage::default() };
-                assert!(usage.budget(Level::Full).room_for_files() >= largest, "{calm:?}");
+                assert!(usage.budget(Level::Full).capacity_for_files() >= largest, "{calm:?}");
             }
         }
     }

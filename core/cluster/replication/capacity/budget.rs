@@ -87,11 +87,11 @@ impl DiskUsage {
         // A state is deleted only after its successor is written, and another state may arrive during that time.
         let available = free.saturating_add(reusable);
         let needed = unsaved + 2 * largest;
-        let room = available.saturating_add(logs).saturating_sub(needed + reserve);
+        let capacity = available.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = available.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget {
             overdraft,
-            ..Budget::new(Resource::Disk, previous, Amounts { limit, free, reserve, room, slack, logs })
+            ..Budget::new(Resource::Disk, previous, Amounts { limit, free, reserve, room: capacity, slack, logs })
         }
     }
 }
@@ -108,9 +108,9 @@ impl MemoryWatch {
         // A state snapshot needs two copies in memory, and a transfer may run concurrently.
         let free = limit.saturating_sub(resident);
         let needed = used + 4 * largest;
-        let room = limit.saturating_add(logs).saturating_sub(needed + reserve);
+        let capacity = limit.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = limit.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
-        Budget::new(Resource::Memory, previous, Amounts { limit, free, reserve, room, slack, logs })
+        Budget::new(Resource::Memory, previous, Amounts { limit, free, reserve, room: capacity, slack, logs })
     }
 }
 
@@ -127,12 +127,12 @@ struct Amounts {
 
 impl Budget {
     fn new(resource: Resource, previous: Level, amounts: Amounts) -> Self {
-        let Amounts { limit, free, reserve, room, slack, logs } = amounts;
+        let Amounts { limit, free, reserve, room: capacity, slack, logs } = amounts;
         // A node leaves a level only with a margin, so that the level doesn't change with each write.
         let margin = |level| if previous >= level { reserve / 8 } else { 0 };
-        let level = if room <= margin(Level::Full) || slack == 0 {
+        let level = if capacity <= margin(Level::Full) || slack == 0 {
             Level::Full
-        } else if room <= (limit / 8).min(LOW_MAX) + margin(Level::Low) {
+        } else if capacity <= (limit / 8).min(LOW_MAX) + margin(Level::Low) {
             Level::Low
         } else {
             Level::Enough
@@ -143,14 +143,14 @@ impl Budget {
             limit,
             free,
             overdraft: 0,
-            room,
+            room: capacity,
             slack,
             are_logs_too_long: logs > slack.max(reserve / 8),
         }
     }
 
     /// The amount that a merge, a copy or a table's first files may take. The rest is left to the journal.
-    pub fn room_for_files(&self) -> u64 {
+    pub fn capacity_for_files(&self) -> u64 {
         (self.free + self.overdraft).saturating_sub((self.limit / 4).clamp(RESERVE_MIN, DISK_RESERVE_MAX) / 8)
     }
 
@@ -162,8 +162,8 @@ impl Budget {
 
     /// The part that other nodes need.
     pub const fn report(&self) -> ResourceReport {
-        let Self { resource, level, limit, room, slack, .. } = *self;
-        ResourceReport { resource, level, limit, room, slack }
+        let Self { resource, level, limit, room: capacity, slack, .. } = *self;
+        ResourceReport { resource, level, limit, room: capacity, slack }
     }
 }
 

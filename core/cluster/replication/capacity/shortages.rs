@@ -225,12 +225,12 @@ impl LeftOut {
 }
 
 fn reason_of(node: NodeName, report: &ResourceReport, is_left_out: bool) -> Option<Reason> {
-    let ResourceReport { resource, level, limit, room, .. } = *report;
+    let ResourceReport { resource, level, limit, room: capacity, .. } = *report;
     match level {
         Level::Enough => None,
         Level::Full if is_left_out => Some(Reason::FullAndLeftOut { node, resource, limit }),
         Level::Low | Level::Full => {
-            Some(Reason::ShortOfRoom { node, resource, is_full: level == Level::Full, room, limit })
+            Some(Reason::ShortOfRoom { node, resource, is_full: level == Level::Full, room: capacity, limit })
         }
     }
 }

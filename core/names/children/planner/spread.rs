@@ -15,16 +15,16 @@ use crate::sorting::SharedSort;
 pub(crate) fn spread(weights: &[u32], present: &[Option<usize>]) -> Vec<usize> {
     let count = present.len() as u64;
     let total: u64 = weights.iter().copied().map(u64::from).sum();
-    let mut room: Vec<u64> = weights.iter().map(|weight| count * u64::from(*weight) / total).collect();
+    let mut capacity: Vec<u64> = weights.iter().map(|weight| count * u64::from(*weight) / total).collect();
     let mut fractions: Vec<u64> = weights.iter().map(|weight| count * u64::from(*weight) % total).collect();
     // This many hosts round their share up.
-    let mut extras = count - room.iter().sum::<u64>();
+    let mut extras = count - capacity.iter().sum::<u64>();
 
     let mut hosts = present.to_vec();
     for place in &mut hosts {
         let Some(host) = *place else { continue };
-        if room[host] > 0 {
-            room[host] -= 1;
+        if capacity[host] > 0 {
+            capacity[host] -= 1;
         } else if extras > 0 && fractions[host] > 0 {
             extras -= 1;
             fractions[host] = 0;
@@ -36,10 +36,10 @@ pub(crate) fn spread(weights: &[u32], present: &[Option<usize>]) -> Vec<usize> {
     let mut by_fraction: Vec<usize> = (0..weights.len()).collect();
     by_fraction.shared_sort_by_key(|host| Reverse(fractions[*host]));
     for host in by_fraction.into_iter().take(extras as usize) {
-        room[host] += 1;
+        capacity[host] += 1;
     }
 
-    let mut free = room.iter().enumerate().flat_map(|(host, room)| (0..*room).map(move |_| host));
+    let mut free = capacity.iter().enumerate().flat_map(|(host, capacity)| (0..*capacity).map(move |_| host));
     for place in hosts.iter_mut().rev().filter(|place| place.is_none()) {
         *place = free.next();
     }

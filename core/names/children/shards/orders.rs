@@ -168,7 +168,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     }
 
     let mut len = 0;
-    let mut has_room = |handed_len: usize| {
+    let mut has_capacity = |handed_len: usize| {
         len += SHARD_LEN + next.spec.args.len() + handed_len;
         len <= ENTRY_LEN_MAX
     };
@@ -177,7 +177,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
         if next.awaits_upgrade && directory.tree_record(name).is_some() {
             // The older member would delete the state of children without an owner. So the shard keeps its name, but can't run.
             if let Some(parked) = parked(&child.spec)
-                && has_room(child.handed.len())
+                && has_capacity(child.handed.len())
             {
                 steps.push(Step::Replace(name.clone(), Arc::new(parked)));
             }
@@ -185,7 +185,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
             let released =
                 Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Normal };
             steps.push(Step::Log(released));
-        } else if next.bars(*index, &child.spec) && has_room(child.handed.len()) {
+        } else if next.bars(*index, &child.spec) && has_capacity(child.handed.len()) {
             steps.push(Step::Replace(name.clone(), Arc::clone(&next.spec)));
         }
     }
@@ -193,7 +193,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     let present: BTreeSet<u32> = shards.iter().map(|(index, ..)| *index).collect();
     for index in (0..next.count).filter(|index| !present.contains(index)) {
         let name = name_of(&next.name, index);
-        if directory.meta(&permanently_failed::key_of(&name)).is_none() && has_room(0) {
+        if directory.meta(&permanently_failed::key_of(&name)).is_none() && has_capacity(0) {
             steps.push(Step::Add(name));
         }
     }

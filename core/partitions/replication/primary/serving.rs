@@ -98,12 +98,12 @@ impl<E: Payload> Primary<E> {
         let window = self.config.window_entries;
         let fence = self.fence;
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
-        if !has_room(peer, end, window) {
+        if !has_capacity(peer, end, window) {
             return None;
         }
 
-        let room = usize::try_from(window - peer.in_flight()).unwrap_or(usize::MAX);
-        let limits = BatchLimits { entries: entries_max.min(room), bytes: bytes_max };
+        let capacity = usize::try_from(window - peer.in_flight()).unwrap_or(usize::MAX);
+        let limits = BatchLimits { entries: entries_max.min(capacity), bytes: bytes_max };
         let first = peer.next;
         let request = peer.append(now, fence, &self.own.log, commit_index, &self.record, limits)?;
         peer.record_batch(first, &self.own.log, commit_index);
@@ -133,7 +133,7 @@ impl<E: Payload> Primary<E> {
         let end = self.own.log.end();
         let window = self.config.window_entries;
         let is_replicating = self.is_replicating();
-        let ready = move |peer: &&Peer| is_replicating && has_room(peer, end, window);
+        let ready = move |peer: &&Peer| is_replicating && has_capacity(peer, end, window);
         self.peers.iter().filter(ready).map(|peer| &peer.node)
     }
 
@@ -369,6 +369,6 @@ impl<E> Primary<E> {
     }
 }
 
-fn has_room(peer: &Peer, end: u64, window: u64) -> bool {
+fn has_capacity(peer: &Peer, end: u64, window: u64) -> bool {
     peer.stage == CatchUpStage::Streaming && peer.next <= end && peer.in_flight() < window
 }
