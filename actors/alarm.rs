@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::lease_guard::LeaseGuard;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Interval at which an actor with a due timer checks whether its node has a lease again.
 pub(crate) const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -22,7 +22,7 @@ pub(crate) struct Alarm {
     sender: Arc<Sender>,
     waker: Waker,
     sleep: Option<Pin<Box<Sleep>>>,
-    /// A second sleep, which runs on the [`upkeep`] clock, with its due time on that clock.
+    /// A second sleep, which runs on the [`maintenance_timer`] clock, with its due time on that clock.
     upkeep: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
@@ -87,13 +87,13 @@ impl Alarm {
         } else if lease_guard.is_open() {
             self.set(Some(Instant::now() + LEASE_CHECK_EVERY));
         } else {
-            self.set_for_upkeep(LEASE_CHECK_EVERY);
+            self.set_on_maintenance_timer(LEASE_CHECK_EVERY);
         }
     }
 
-    /// Sends the message after `wait` has passed on the [`upkeep`] clock, or earlier.
-    pub(crate) fn set_for_upkeep(&mut self, wait: Duration) {
-        let at = upkeep::now() + wait;
+    /// Sends the message after `wait` has passed on the [`maintenance_timer`] clock, or earlier.
+    pub(crate) fn set_on_maintenance_timer(&mut self, wait: Duration) {
+        let at = maintenance_timer::now() + wait;
         if self.upkeep.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
         }
@@ -101,7 +101,7 @@ impl Alarm {
         // send the message.
         let waker = self.waker.clone();
         let waking = task::spawn(async move {
-            upkeep::sleep_until(at).await;
+            maintenance_timer::sleep_until(at).await;
             waker.wake();
         });
         self.upkeep = Some((at, AbortOnDropHandle::new(waking)));

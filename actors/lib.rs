@@ -50,7 +50,7 @@ pub mod tasks;
 pub mod topics;
 pub mod trace;
 pub mod transport;
-pub mod upkeep;
+pub mod maintenance_timer;
 pub mod usage;
 
 pub use tumen_base::opaque;

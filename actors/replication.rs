@@ -80,7 +80,7 @@ pub(crate) use self::replica::NewKeys;
 use self::replica::{Freshness, Queried, ReplicaActions};
 pub(crate) use self::replica_table::ReplicaTable;
 use self::stalled_disks::{Placement, StalledDisks};
-use self::store::TableUpkeep;
+use self::store::TableMaintenance;
 pub use self::store::loading::{LoadError, LoadedReplicas};
 pub use self::store::offline;
 use self::store::states::StateWriter;
@@ -101,7 +101,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
 use crate::overload::capacity::Usage;
 use crate::transport::{Service, Transport};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Interval at which expired client sessions are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(1);
@@ -284,12 +284,12 @@ impl Replication {
 
         let (this, disk) = handles();
         self.parts.local.spawn(async move {
-            TableUpkeep::new(&disk, &this.parts.replicas, &this.parts.capacity).run_checkpoints().await;
+            TableMaintenance::new(&disk, &this.parts.replicas, &this.parts.capacity).run_checkpoints().await;
         });
         for len_max in [store::SMALL_MERGE_LEN, u64::MAX] {
             let (this, disk) = handles();
             self.parts.local.spawn(async move {
-                let tables = TableUpkeep::new(&disk, &this.parts.replicas, &this.parts.capacity);
+                let tables = TableMaintenance::new(&disk, &this.parts.replicas, &this.parts.capacity);
                 let error = tables.run_merges(len_max).await;
                 this.parts.storage.handle_disk_failed(&disk, &error);
             });
@@ -468,7 +468,7 @@ impl Replication {
 
     async fn run_timers(&self) {
         let config = self.parts.replicas.config();
-        let mut ticks = upkeep::Ticks::every(config.retry_every);
+        let mut ticks = maintenance_timer::Ticks::every(config.retry_every);
         let mut last_tick = self.parts.local.now();
 
         loop {

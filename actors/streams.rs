@@ -29,7 +29,7 @@ pub use self::ends::{Opening, Reader, Sender};
 use self::pipe::{Peer, Pipe};
 use crate::cluster::LeaseGuard;
 use crate::transport::Transport;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Length of an encoded item, in bytes.
 pub const ITEM_LEN_MAX: usize = 1 << 20;
@@ -233,7 +233,7 @@ impl Streams {
     async fn run_ticks(self: Arc<Self>) {
         let mut without_lease = 0;
         loop {
-            upkeep::pause(TICK).await;
+            maintenance_timer::pause(TICK).await;
             without_lease = if self.lease_guard.is_open() { 0 } else { without_lease + 1 };
             let sessions = self.transport.sessions();
             for pipe in self.pipes() {

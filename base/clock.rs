@@ -10,7 +10,7 @@ use tumen_core::ids::{Boot, StoreId};
 use tumen_core::{MonotonicTime, UnixMillis};
 
 use crate::platform;
-use crate::upkeep::Standstills;
+use crate::maintenance_timer::Standstills;
 
 /// Wall-clock time at the start of a simulation: 2030-01-01 00:00 UTC.
 const SIMULATION_START: Duration = Duration::from_secs(1_893_456_000);
@@ -92,7 +92,7 @@ impl Clock {
     }
 
     /// tokio's clock, also for the wall-clock time. All nodes of a simulation must share one such clock. [`Self::now`]
-    /// stands still while this thread's [maintenance timers](crate::upkeep) are frozen, and the wall clock doesn't.
+    /// stands still while this thread's [maintenance timers](crate::maintenance_timer) are frozen, and the wall clock doesn't.
     pub fn simulated() -> Self {
         let standstills = Standstills::of_thread();
         let standstills = Some(Omitted { all: standstills, before: standstills.total() });

@@ -13,5 +13,5 @@ pub mod platform;
 pub mod private_files;
 pub mod self_checks;
 pub mod task;
-pub mod upkeep;
+pub mod maintenance_timer;
 pub mod watch;

@@ -193,7 +193,7 @@ impl SimulatedNetwork {
         self.inner.state.lock().trace_hash
     }
 
-    /// Stops the network's own timers, while the [upkeep](tumen_actors::upkeep) of its nodes stands still. Messages still
+    /// Stops the network's own timers, while the [upkeep](tumen_actors::maintenance_timer) of its nodes stands still. Messages still
     /// travel.
     pub fn begin_standstill(&self) {
         self.inner.state.lock().standstill.get_or_insert_with(|| (Instant::now(), Vec::new()));

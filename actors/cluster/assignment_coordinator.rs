@@ -42,7 +42,7 @@ use crate::clock::Clock;
 use crate::codec;
 use crate::task;
 use crate::transport::{Channel, Probe, Transport};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Timeout for a dial that is meant to prove a crash. "Connection refused" arrives immediately.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
@@ -454,7 +454,7 @@ impl AssignmentCoordinator {
         let wait = self.clock.until(at).max(Duration::from_millis(1));
         let myself = myself.clone();
         let waking = task::spawn(async move {
-            upkeep::sleep(wait).await;
+            maintenance_timer::sleep(wait).await;
             drop(myself.cast(AssignmentCoordinatorMsg::Tick));
         });
         state.timer = Some(Timer { planned: at, waking: waking.abort_handle() });

@@ -82,7 +82,7 @@ use types::{LogId, Raft, StoredMembership, Vote};
 use crate::clock;
 use crate::store::Store;
 use crate::task;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Timeout for openraft's shutdown.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
@@ -374,7 +374,7 @@ impl ConsensusState {
         }
         let myself = self.myself.clone();
         let task = Task::spawn(async move {
-            upkeep::sleep(clock.until(at)).await;
+            maintenance_timer::sleep(clock.until(at)).await;
             // The actor may have stopped in the meantime.
             let _ = myself.cast(ConsensusMsg::Tick);
         });

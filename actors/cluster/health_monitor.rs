@@ -29,7 +29,7 @@ use tumen_core::supervision::{FailingWork, TroubleReport};
 
 use crate::clock::Clock;
 use crate::task;
-use crate::upkeep;
+use crate::maintenance_timer;
 use crate::watch;
 
 /// Health warns once a name directory is this full.
@@ -497,7 +497,7 @@ impl Actor for HealthMonitor {
             (self.listener)(change);
         }
         let next_check = task::spawn(async move {
-            upkeep::sleep(again).await;
+            maintenance_timer::sleep(again).await;
             // If the actor has exited, its next instance performs a check when it starts.
             drop(myself.cast(HealthMonitorMsg::Check));
         });

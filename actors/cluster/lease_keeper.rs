@@ -26,7 +26,7 @@ use crate::cluster::LeaseGuard;
 use crate::codec;
 use crate::task;
 use crate::transport::{Channel, Transport};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Time without a lease from which the node logs a warning.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
@@ -233,7 +233,7 @@ impl LeaseKeeper {
         let wait = self.clock.until(at).max(Duration::from_millis(1));
         let myself = myself.clone();
         let waking = task::spawn(async move {
-            upkeep::sleep(wait).await;
+            maintenance_timer::sleep(wait).await;
             drop(myself.cast(LeaseKeeperMsg::Wake));
         });
         state.timer = Some(waking.abort_handle());

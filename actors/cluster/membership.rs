@@ -40,7 +40,7 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::task;
 use crate::transport::{Channel, Event, SendError, Transport};
-use crate::upkeep;
+use crate::maintenance_timer;
 use crate::watch;
 
 /// The most packets that wait in the mailbox. Further ones are dropped, which gossip tolerates.
@@ -442,7 +442,7 @@ impl Membership {
         let wake = state.wake_count;
         let wait = self.clock.until(moment);
         let waking = task::spawn(async move {
-            upkeep::sleep(wait).await;
+            maintenance_timer::sleep(wait).await;
             // If the actor has exited, it needs no timer.
             drop(myself.cast(MembershipMsg::Wake { wake }));
         });
@@ -486,7 +486,7 @@ impl Membership {
         let myself = myself.clone();
         let search = state.searches;
         let looking = task::spawn(async move {
-            upkeep::sleep(wait).await;
+            maintenance_timer::sleep(wait).await;
             // If the actor has exited, there is no search to start.
             drop(myself.cast(MembershipMsg::Search { search }));
         });

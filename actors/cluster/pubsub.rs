@@ -31,7 +31,7 @@ use crate::clock::Clock;
 use crate::subscription::{self, SubscriberQueue, Unsubscribe};
 use crate::task;
 use crate::transport::{Channel, Event, Session, Transport};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Event that a subscriber receives.
 pub type TopicEvent = subscription::SubscriptionEvent<Message>;
@@ -294,7 +294,7 @@ impl Actor for PubSub {
                 state.waking.take().inspect(AbortHandle::abort);
                 let wait = self.hub.clock.until(moment);
                 let waking = task::spawn(async move {
-                    upkeep::sleep(wait).await;
+                    maintenance_timer::sleep(wait).await;
                     // If the actor has exited, its next instance starts its own timer.
                     drop(myself.cast(PubSubMsg::Wake));
                 });

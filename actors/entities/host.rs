@@ -42,7 +42,7 @@ use super::handlers::batch::HandlerBatch;
 use super::handlers::concurrency::Lanes;
 use super::handlers::mailboxes::Mailboxes;
 use super::handlers::tasks::Woken;
-use super::indexes::upkeep::Indexes;
+use super::indexes::maintenance::Indexes;
 use super::messages::delayed::DelayedCount;
 use super::messages::inbox::InboxWriter;
 use super::messages::outbox::OutboxSender;

@@ -4,7 +4,7 @@
 //!
 //! 1. After a handler, `changes` compares the indexed values of the previous and the new state. The changed rows go
 //!    into the handler's log entry.
-//! 2. A lookup reaches `upkeep`, which admits it only if the index is complete and its rows match this program's index
+//! 2. A lookup reaches `maintenance`, which admits it only if the index is complete and its rows match this program's index
 //!    function.
 //! 3. `index` reads the rows from the partition's table.
 //!
@@ -19,4 +19,4 @@ pub(crate) mod comparison;
 pub(crate) mod index;
 pub(crate) mod rounds;
 pub(crate) mod sample;
-pub(crate) mod upkeep;
+pub(crate) mod maintenance;

@@ -44,7 +44,7 @@ use crate::partitions::Router;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::{LockedLog, WorkerLog};
 use crate::supervision::SupervisedInstance;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Longest sleep before a reminder or a deactivation. It is limited because the wall clock may be adjusted during the
 /// sleep.
@@ -70,7 +70,7 @@ pub(crate) struct Now {
     pub(crate) instant: Instant,
     /// For leases and client sessions.
     pub(super) lease: MonotonicTime,
-    /// For the retry delays of sent messages. This clock keeps running while the [`upkeep`] clock is frozen.
+    /// For the retry delays of sent messages. This clock keeps running while the [`maintenance_timer`] clock is frozen.
     pub(super) messages: MonotonicTime,
 }
 
@@ -78,7 +78,7 @@ impl Now {
     pub(super) fn read(lease_guard: &LeaseGuard) -> Self {
         let instant = Instant::now();
         let lease = lease_guard.now();
-        Self { instant, lease, messages: lease + upkeep::skipped() }
+        Self { instant, lease, messages: lease + maintenance_timer::skipped() }
     }
 
     /// Converts a time on the clock of [`Self::messages`].

@@ -25,7 +25,7 @@ use tumen_core::overload::{Begun, Slices};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub(crate) use self::handlers::Handler;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// The control threads wake at this interval anyway.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -153,7 +153,7 @@ impl Threads {
         let mut judged_at = Instant::now();
 
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             let mut has_any_slept = false;
             let mut is_any_asleep = false;
             for (thread, before) in counts.iter_mut().enumerate() {

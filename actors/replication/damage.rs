@@ -36,7 +36,7 @@ use super::store::Disk;
 use super::store::states::StateWriter;
 use super::store::storage::ReplicaStorage;
 use crate::table::{Outlook, Rewrite, Table, TableError};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Bounds of the delay between two attempts. Within these bounds, attempts take a tenth of the time.
@@ -127,7 +127,7 @@ impl Repairs {
             // A table may have the traces of damage from before the start.
             let mut is_unfinished = true;
             loop {
-                upkeep::pause(CHECK_EVERY).await;
+                maintenance_timer::pause(CHECK_EVERY).await;
                 if is_unfinished || disk.files.has_damage() {
                     is_unfinished = self.repair_all(disk).await;
                 }

@@ -50,7 +50,7 @@ pub(super) use tumen_storage::journal::records;
 use self::lag::{DiskLag, Unsynced};
 use self::records::OlderVersions;
 use self::states::NamedFiles;
-pub(super) use self::tables::{SMALL_MERGE_LEN, TableUpkeep};
+pub(super) use self::tables::{SMALL_MERGE_LEN, TableMaintenance};
 use self::trimming::{Limits, Trimming};
 use super::replica::LocalReplica;
 use crate::calls::ClusterKinds;

@@ -11,7 +11,7 @@ use tokio::task::coop;
 use super::pipe::{Peer, Pipe};
 use super::{StreamAborted, End, Streams, Ticket};
 use crate::tasks::{LinkedStream, STREAM_TASK, Tasks};
-use crate::{caller, upkeep};
+use crate::{caller, maintenance_timer};
 
 /// Interval at which a sender outside of its actor's tasks looks for the next lease.
 const LEASE_CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -73,7 +73,7 @@ impl Sender {
             // This future exists before the pipe is read, so it misses no change.
             let changed = self.pipe.changed.notified();
             if !self.check_owner() && self.is_open() {
-                upkeep::timeout(LEASE_CHECK_EVERY, changed).await;
+                maintenance_timer::timeout(LEASE_CHECK_EVERY, changed).await;
                 continue;
             }
             if let Poll::Ready(is_open) = self.pipe.push(item, true) {

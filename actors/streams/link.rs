@@ -12,7 +12,7 @@ use tumen_core::NodeBoot;
 use super::pipe::Pipe;
 use super::{BUSY_TICKS_MAX, StreamAborted, End, Streams, TICK};
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, Service};
-use crate::{codec, task, upkeep};
+use crate::{codec, task, maintenance_timer};
 
 /// Bytes of chunks after which a request takes no further frame.
 const BATCH_LEN: usize = 256 << 10;
@@ -108,7 +108,7 @@ pub(super) fn enqueue(pipe: &Arc<Pipe>, to: &NodeBoot, is_sending: bool) {
 async fn run(streams: Arc<Streams>, to: NodeBoot) {
     while let Some(reading) = take_reading(&streams, &to) {
         let (pipes, request) = gather(&streams, &to, reading);
-        let Some(known) = upkeep::timeout(DELIVER_WITHIN, deliver(&streams, &to, &request)).await else {
+        let Some(known) = maintenance_timer::timeout(DELIVER_WITHIN, deliver(&streams, &to, &request)).await else {
             pipes.iter().for_each(|pipe| pipe.handle_lost(StreamAborted::Silent));
             continue;
         };
@@ -161,6 +161,6 @@ async fn deliver(streams: &Streams, to: &NodeBoot, request: &[u8]) -> Vec<bool> 
             Ok(Ok(known)) => return known,
             failure => tracing::debug!(%to, ?failure, "frames of streams are sent again"),
         }
-        upkeep::sleep(RETRY_AFTER).await;
+        maintenance_timer::sleep(RETRY_AFTER).await;
     }
 }

@@ -17,7 +17,7 @@ use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
 use crate::overload::queue_budget::{QueueStep, PAGE, QueueBudget, queued_size};
 use crate::supervision::SupervisedInstance;
-use crate::{call_chain, task, upkeep};
+use crate::{call_chain, task, maintenance_timer};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
 const INBOX_LEN_MAX: usize = 4096;
@@ -193,7 +193,7 @@ impl Tasks {
         let Some(runtime) = runtime else { return };
         let tasks = self.clone();
         task::spawn_on(&runtime, async move {
-            upkeep::sleep(LEASE_CHECK_EVERY).await;
+            maintenance_timer::sleep(LEASE_CHECK_EVERY).await;
             tasks.update(|state| state.inbox.resume());
         });
     }

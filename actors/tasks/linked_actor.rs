@@ -25,7 +25,7 @@ use super::{Owner, SpawnError};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::call_chain::as_part_of;
 use crate::supervision::{Count, Failure, Interrupted, NamedCell, Part, StopSignal, SupervisedInstance};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 type Exit = Result<(), Interrupted>;
 
@@ -193,9 +193,9 @@ impl LinkState {
         loop {
             let left = self.owner.actor_tracker().lease_left();
             if !left.is_zero() {
-                upkeep::sleep(left).await;
+                maintenance_timer::sleep(left).await;
             } else if cell.get_children().is_empty() || self.owner.actor_tracker().is_alone() {
-                upkeep::sleep(LEASE_CHECK_EVERY).await;
+                maintenance_timer::sleep(LEASE_CHECK_EVERY).await;
             } else {
                 self.exit.get_or_init(|| Err(Interrupted::LeaseLost));
                 let actor = self.owner.actor();

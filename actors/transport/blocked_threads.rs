@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// The control threads wake at this interval anyway, so an idle node has no further wake-up.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -22,7 +22,7 @@ pub(super) async fn watch(application: Handle) {
     let mut alert_checks: u32 = 0;
 
     loop {
-        upkeep::pause(if alert_checks > 0 { ALERT_EVERY } else { CHECK_EVERY }).await;
+        maintenance_timer::pause(if alert_checks > 0 { ALERT_EVERY } else { CHECK_EVERY }).await;
         alert_checks = alert_checks.saturating_sub(1);
 
         let mut is_any_asleep = false;

@@ -17,7 +17,7 @@ use super::handshake::Lane;
 use super::link::{Agreement, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane, progress};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// How long the application's runtime may be blocked. Without this limit, the control threads would keep renewing the
 /// lease of a node that handles no calls.
@@ -120,7 +120,7 @@ async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc
     let mut silence = SilenceDetector::new(network.silent_after(), every);
     let mut stall = SilenceDetector::new(STALLED_AFTER, every);
     let mut lanes = progress::LaneSilence::new(every);
-    let mut ticks = upkeep::Ticks::every(every);
+    let mut ticks = maintenance_timer::Ticks::every(every);
     let mut bytes_read = link.bytes_read();
 
     loop {

@@ -24,7 +24,7 @@ use super::{
     Backend, CONTROL_LEN_MAX, Channel, DownReason, Event, GreetingFactory, Handlers, SendError, Session,
     Subscriber,
 };
-use crate::upkeep;
+use crate::maintenance_timer;
 use crate::{codec, task};
 
 /// Upper bound of the bytes that a relay adds to a message.
@@ -65,7 +65,7 @@ impl Relay {
         let relay = Arc::new(Self {
             backend,
             greet,
-            origin: upkeep::now(),
+            origin: maintenance_timer::now(),
             receivers: Arc::downgrade(&receivers),
             state: Mutex::new(state),
             has_links: AtomicBool::new(false),
@@ -241,7 +241,7 @@ impl Relay {
     }
 
     fn now(&self) -> MonotonicTime {
-        MonotonicTime::ZERO + (upkeep::now() - self.origin)
+        MonotonicTime::ZERO + (maintenance_timer::now() - self.origin)
     }
 }
 
@@ -261,7 +261,7 @@ async fn tick(relay: Weak<Relay>, wake: Arc<Notify>) {
         let due = relay.state.lock().logic.wake_at().map(|at| relay.origin + at.since(MonotonicTime::ZERO));
         drop(relay);
         match due {
-            Some(due) => drop(upkeep::timeout_at(due, wake.notified()).await),
+            Some(due) => drop(maintenance_timer::timeout_at(due, wake.notified()).await),
             None => wake.notified().await,
         }
     }

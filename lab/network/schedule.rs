@@ -17,7 +17,7 @@ use tumen_actors::transport::{
 impl State {
     /// Handles an event that was planned for `at`, unless a standstill postpones it.
     pub(super) fn handle_due(&mut self, at: Instant, action: ScheduledEvent) {
-        let is_postponed = self.standstill.is_some() && self.belongs_to_upkeep(&action);
+        let is_postponed = self.standstill.is_some() && self.belongs_to_maintenance(&action);
         match &mut self.standstill {
             Some((_, postponed)) if is_postponed => postponed.push((at, action)),
             _ => self.handle(action),
@@ -25,7 +25,7 @@ impl State {
     }
 
     /// Dials are repeated without end. A directory holds a request until its upkeep continues or it has news.
-    fn belongs_to_upkeep(&self, action: &ScheduledEvent) -> bool {
+    fn belongs_to_maintenance(&self, action: &ScheduledEvent) -> bool {
         match action {
             ScheduledEvent::Dials { .. } => true,
             ScheduledEvent::Expire { link, end, id } => {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tumen_core::ids::NodeName;
 
 use super::rpc::RaftPort;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval at which a sleep checks for the session.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -39,7 +39,7 @@ pub(super) fn scope<F: Future>(task: F) -> impl Future<Output = F::Output> {
 
 /// Makes the task's next sleep wait for this voter.
 pub(super) fn await_in_next_sleep(port: Arc<dyn RaftPort>, node: NodeName) {
-    let voter = AwaitedVoter { port, node, until: upkeep::now() + PAUSE_MAX };
+    let voter = AwaitedVoter { port, node, until: maintenance_timer::now() + PAUSE_MAX };
     // Outside openraft's tasks there is no task-local, and the sleep keeps its normal length.
     let _ = AWAITED.try_with(|awaited| awaited.replace(Some(voter)));
 }
@@ -48,8 +48,8 @@ pub(super) fn await_in_next_sleep(port: Arc<dyn RaftPort>, node: NodeName) {
 /// stays in the task-local until this function completes.
 pub(super) async fn wait_for_session() {
     let Ok(Some(voter)) = AWAITED.try_with(|awaited| awaited.borrow().clone()) else { return };
-    while !voter.port.is_connected(&voter.node) && upkeep::now() < voter.until {
-        upkeep::sleep(CHECK_EVERY).await;
+    while !voter.port.is_connected(&voter.node) && maintenance_timer::now() < voter.until {
+        maintenance_timer::sleep(CHECK_EVERY).await;
     }
     AWAITED.with(RefCell::take);
 }

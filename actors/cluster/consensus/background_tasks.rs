@@ -17,7 +17,7 @@ use super::shared::{ConsensusMsg, ConsensusParts, electorate};
 use super::status::Ack;
 use super::types::{Raft, Vote};
 use crate::task;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// A task that is aborted when this handle is dropped.
 #[derive(Debug)]
@@ -91,10 +91,10 @@ pub(super) async fn confirm_leadership(shared: Arc<ConsensusParts>, raft: Arc<Ra
         }
         while confirming.try_join_next().is_some() {}
         confirming.spawn(confirm_once(Arc::clone(&shared), Arc::clone(&raft)).boxed());
-        let next_at = upkeep::now() + shared.settings.ack_every.min(shared.settings.heartbeat * 3 / 2);
-        match upkeep::timeout_at(next_at, confirming.join_next()).await {
-            Some(Some(Ok(true))) => drop(upkeep::timeout_at(next_at, shared.ack_wanted.notified()).await),
-            Some(_) => upkeep::sleep(shared.settings.heartbeat / 2).await,
+        let next_at = maintenance_timer::now() + shared.settings.ack_every.min(shared.settings.heartbeat * 3 / 2);
+        match maintenance_timer::timeout_at(next_at, confirming.join_next()).await {
+            Some(Some(Ok(true))) => { let _ = maintenance_timer::timeout_at(next_at, shared.ack_wanted.notified()).await; }
+            Some(_) => maintenance_timer::sleep(shared.settings.heartbeat / 2).await,
             // If round trips are slow, the requests overlap, so that the newest acknowledgement is as recent as
             // possible.
             None => {}
@@ -157,7 +157,7 @@ fn is_majority_connected(shared: &ConsensusParts, raft: &Raft) -> bool {
 async fn ask_majority(shared: &ConsensusParts, raft: &Raft, vote: Vote, patience: Duration) -> bool {
     let mut usual = pin!(raft.ensure_linearizable().map(|asked| asked.is_ok()));
     let bare = bare_heartbeats::confirm(shared, raft, vote, patience);
-    if let Some(is_confirmed) = upkeep::timeout(shared.settings.heartbeat, &mut usual).await {
+    if let Some(is_confirmed) = maintenance_timer::timeout(shared.settings.heartbeat, &mut usual).await {
         return is_confirmed || bare.await;
     }
 

@@ -24,7 +24,7 @@ use super::rpc::{VoterRejection, Reply, Request, RequestError, RpcChannel};
 use super::types::{TypeConfig, VoterNode};
 use crate::clock::Clock;
 use crate::store::Store;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// First delay before an unreachable voter is tried again. It doubles up to eight times this value. After a short
 /// interruption, a connection must work again well within an election timeout.
@@ -134,7 +134,7 @@ impl RaftNetwork<TypeConfig> for VoterConnection {
         if is_confirmation && matches!(reply, Err(RPCError::Unreachable(_))) {
             // openraft logs an error for each failure that arrives before the majority's replies. So delay the failure
             // until just before openraft's timeout.
-            upkeep::sleep(option.hard_ttl() * (GROWTH_MAX - 1)).await;
+            maintenance_timer::sleep(option.hard_ttl() * (GROWTH_MAX - 1)).await;
         }
 
         match reply? {

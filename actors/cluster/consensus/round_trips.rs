@@ -13,7 +13,7 @@ use tumen_core::SortedMap;
 use tumen_core::ids::NodeName;
 
 use super::absent_voters;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// A timeout grows to at most this multiple of its configured value.
 pub(super) const GROWTH_MAX: u32 = 10;
@@ -101,7 +101,7 @@ impl AsyncRuntime for PatientRuntime {
     fn sleep(duration: Duration) -> Self::Sleep {
         // Skip a sleep of zero. If an event arrives at the very end of a sleep, openraft randomly either finishes the
         // sleep or sleeps again for the remaining zero time.
-        let pause = (!duration.is_zero()).then(|| upkeep::sleep(duration));
+        let pause = (!duration.is_zero()).then(|| maintenance_timer::sleep(duration));
         Box::pin(async move {
             if let Some(pause) = pause {
                 pause.await;
@@ -111,7 +111,7 @@ impl AsyncRuntime for PatientRuntime {
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        Box::pin(upkeep::sleep(deadline.saturating_duration_since(Instant::now())))
+        Box::pin(maintenance_timer::sleep(deadline.saturating_duration_since(Instant::now())))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(

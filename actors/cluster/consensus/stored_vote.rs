@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use tumen_core::cluster::consensus::slow_disks::SLOWEST;
 
 use super::types::Vote;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 #[derive(Debug, Default)]
 pub(super) struct StoredVote {
@@ -21,7 +21,7 @@ impl StoredVote {
     }
 
     pub(super) fn begin_write(&self) {
-        *self.writing_since.lock() = Some(upkeep::now());
+        *self.writing_since.lock() = Some(maintenance_timer::now());
     }
 
     pub(super) fn end_write(&self) {
@@ -31,7 +31,7 @@ impl StoredVote {
     /// Returns whether `vote` is still this voter's latest vote. Returns false while the disk is stalled, so that the
     /// other voters replace a leader with a stalled disk.
     pub(super) fn confirms(&self, vote: Vote) -> bool {
-        let is_stalled = self.writing_since.lock().is_some_and(|since| upkeep::now() >= since + SLOWEST);
+        let is_stalled = self.writing_since.lock().is_some_and(|since| maintenance_timer::now() >= since + SLOWEST);
         !is_stalled && *self.vote.lock() == Some(vote)
     }
 }

@@ -92,7 +92,7 @@ impl Effects {
         self.end_cancelled(partition, messages);
         for kind in 0..self.queues.len() {
             if partition.lease_guard.restore_pause().holds_effect(self.queues[kind].is_projection()) {
-                alarm.set_for_upkeep(RELEASE_CHECK_EVERY);
+                alarm.set_on_maintenance_timer(RELEASE_CHECK_EVERY);
                 self.queues[kind].stop_asking();
                 continue;
             }
@@ -215,7 +215,7 @@ impl Effects {
 
         while !self.unlogged.is_empty() {
             if !outcome::log_first(&mut self.unlogged, partition, messages) {
-                return alarm.set_for_upkeep(LEASE_CHECK_EVERY);
+                return alarm.set_on_maintenance_timer(LEASE_CHECK_EVERY);
             }
             // The entity's next effect may have its turn now.
             alarm.wake();

@@ -103,7 +103,7 @@ impl OutboxSender {
 
         let is_blocked = has_unsent || messages.quorum.is_refused() || messages.is_stale();
         if is_blocked && !has_lease {
-            alarm.set_for_upkeep(LEASE_CHECK_EVERY);
+            alarm.set_on_maintenance_timer(LEASE_CHECK_EVERY);
         }
 
         let times = [

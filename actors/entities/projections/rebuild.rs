@@ -25,7 +25,7 @@ use crate::entities::messages::store::{MOVED_LEN, MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::partition::background::{Purpose, take_turn};
 use crate::table::{Table, TableError};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// No round begins while a projection has this many rebuilds in the partition.
 const CURSORS_MAX: usize = 1024;
@@ -77,7 +77,7 @@ impl Rounds {
                 && let Err(error) = log_round(partition, messages, followed)
             {
                 tracing::warn!(projection = turn.name, %error, "projection cannot start over, retrying");
-                self.next = Some(upkeep::sleep(RETRY_PAUSE).map(|()| None).boxed());
+                self.next = Some(maintenance_timer::sleep(RETRY_PAUSE).map(|()| None).boxed());
                 continue;
             }
 

@@ -272,7 +272,7 @@ impl Projections {
         let has_ended =
             self.rounds.advance(partition, messages, &mut self.followed, alarm, may_begin && logged.is_ok());
         if logged.is_err() || !has_ended || !self.new.is_empty() {
-            alarm.set_for_upkeep(RETRY_PAUSE);
+            alarm.set_on_maintenance_timer(RETRY_PAUSE);
         }
     }
 

@@ -43,7 +43,7 @@ use crate::names::delivery::messenger::Messenger;
 use crate::names::registry::directory_worker::{encode_body, log_message};
 use crate::names::registry::table::{NameTable, Step};
 use crate::partitions::{Router, WorkerTable};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Number of steps (committed log entries) that can wait for the agent. If the agent falls further behind, it restarts
 /// from the directory's current contents.
@@ -180,7 +180,7 @@ impl DirectoryAgent {
 
         let Some(wait) = wake.map(|at| self.context.clock.until(at)) else { return };
         if state.active.as_ref().is_some_and(|active| active.commands.awaits_only_audits(self.now())) {
-            state.alarm.set_for_upkeep(wait);
+            state.alarm.set_on_maintenance_timer(wait);
         } else {
             state.alarm.set(Some(Instant::now() + wait));
         }
@@ -300,7 +300,7 @@ impl Actor for DirectoryAgent {
                 roll_call.run(&first_snapshot, fence).await;
                 // A start may read the names and the metadata of any directory.
                 while table.awaits_copy() {
-                    upkeep::sleep(CHECK_RESTORE_EVERY).await;
+                    maintenance_timer::sleep(CHECK_RESTORE_EVERY).await;
                 }
                 drop(myself.cast(DirectoryAgentMsg::Begin));
             }

@@ -49,7 +49,7 @@ use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::supervision::StopSignal;
 use crate::task;
 use crate::tasks::Tasks;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval at which unacknowledged messages are resent.
 const RESEND_EVERY: Duration = Duration::from_millis(500);
@@ -634,9 +634,9 @@ impl Actor for DistributedSupervisor {
 
     async fn pre_start(&self, myself: Myself, (): ()) -> Result<Self::State, ActorProcessingErr> {
         // The timer stops when this actor exits.
-        upkeep::send_every(myself.clone(), RESEND_EVERY, || DistributedSupervisorMsg::Tick);
+        maintenance_timer::send_every(myself.clone(), RESEND_EVERY, || DistributedSupervisorMsg::Tick);
         if !self.shared.each_side_serves {
-            upkeep::send_every(myself.clone(), CHECK_INSTANCES_EVERY, || {
+            maintenance_timer::send_every(myself.clone(), CHECK_INSTANCES_EVERY, || {
                 DistributedSupervisorMsg::CheckInstances
             });
         }

@@ -13,7 +13,7 @@ use tumen_core::partitions::fence::Fence;
 
 use crate::names::registry::directory_client::DirectoryClient;
 use crate::names::registry::peer_requests::{PeerReply, PeerRequest, PeerRequests};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const REOPEN_WITHIN: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ impl RollCall {
         while !has_reopened() {
             if let Err(error) = self.directories.send(&request, Instant::now() + REOPEN_WITHIN).await {
                 tracing::debug!(%directory, %error, "directory not reopened, retrying");
-                upkeep::sleep(RETRY_AFTER).await;
+                maintenance_timer::sleep(RETRY_AFTER).await;
             }
         }
     }
@@ -66,7 +66,7 @@ impl RollCall {
             if let Some(PeerReply::Present { is_vacated }) = reply {
                 return is_vacated.then(|| node.clone());
             }
-            upkeep::sleep(RETRY_AFTER).await;
+            maintenance_timer::sleep(RETRY_AFTER).await;
         }
         None
     }

@@ -21,7 +21,7 @@ use super::peer_requests::{PeerReply, PeerRequest, PeerRequests};
 use super::table::{NameTable, Step};
 use crate::partitions::Router;
 use crate::task;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Delay after a failed request.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -108,7 +108,7 @@ impl LogFollower {
             if is_current && let Some(reply) = reply {
                 partial = self.handle_reply(directory, partial, reply);
             } else {
-                upkeep::sleep(RETRY_AFTER).await;
+                maintenance_timer::sleep(RETRY_AFTER).await;
             }
         }
     }

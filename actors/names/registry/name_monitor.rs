@@ -9,7 +9,7 @@ use tumen_core::names::{Name, Reason, directory_of};
 
 use super::directory_client::DirectoryClient;
 use super::table::NameWatch;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval at which a name without a claim is checked, until it is certain to be free. Nothing else announces that.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl NameMonitor {
                     is_confirmed =
                         self.directories.catch_up(directory_of(&self.name), deadline).await.is_ok();
                     if !is_confirmed {
-                        upkeep::timeout(CHECK_EVERY, self.watch.changed()).await;
+                        maintenance_timer::timeout(CHECK_EVERY, self.watch.changed()).await;
                     }
                 }
                 None if claim.is_some() => {
@@ -82,7 +82,7 @@ impl NameMonitor {
                 }
                 None => {
                     is_confirmed = false;
-                    upkeep::timeout(CHECK_EVERY, self.watch.changed()).await;
+                    maintenance_timer::timeout(CHECK_EVERY, self.watch.changed()).await;
                 }
             }
         }

@@ -40,7 +40,7 @@ use crate::names::children::supervision_link::{DistributedSupervisorMsg, Supervi
 use crate::names::failure::NameFailure;
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Maximum time for which the receiver keeps a request open.
 const HOLD_MAX: Duration = Duration::from_secs(5);
@@ -290,7 +290,7 @@ impl PeerRequests {
                 PeerReply::ActorEnded(Some(Reason::NodeDown))
             }
             PeerRequest::MonitorActor { actor, .. } => {
-                match upkeep::timeout(HOLD_MAX, self.actors.wait_for_exit(actor)).await {
+                match maintenance_timer::timeout(HOLD_MAX, self.actors.wait_for_exit(actor)).await {
                     Some(reason) => PeerReply::ActorEnded(reason),
                     None => PeerReply::NotYet,
                 }
@@ -313,7 +313,7 @@ impl PeerRequests {
     async fn reaches_position(&self, directory: PartitionId, at: LogPosition) -> bool {
         let Some(mut positions) = self.table.positions(directory) else { return false };
         let reached = positions.wait_for(|known| *known >= at);
-        matches!(upkeep::timeout(HOLD_MAX, reached).await, Some(Ok(_)))
+        matches!(maintenance_timer::timeout(HOLD_MAX, reached).await, Some(Ok(_)))
     }
 
     async fn next_steps(&self, directory: PartitionId, have: LogPosition) -> PeerReply {

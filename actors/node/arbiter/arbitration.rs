@@ -77,7 +77,7 @@ use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering;
 use crate::opaque::Opaque;
-use crate::{clock, upkeep};
+use crate::{clock, maintenance_timer};
 
 /// Interval between checks whether anything is due.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -94,7 +94,7 @@ pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitratio
 }
 
 async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
-    let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+    let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
     let mut read_at: Option<MonotonicTime> = None;
     let mut dialled = Vec::new();
     loop {

@@ -39,7 +39,7 @@ use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::store::Store;
 use crate::transport::{self, Channel, Transport};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval between a leader's checks of the voters.
 const CHECK_VOTERS_EVERY: Duration = Duration::from_millis(100);
@@ -216,7 +216,7 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
     let mut store_ids = StoreIds::default();
     let mut spreading = Spreading::default();
     let mut refreshed_at = parts.clock.now();
-    let mut ticks = upkeep::Ticks::every(CHECK_VOTERS_EVERY);
+    let mut ticks = maintenance_timer::Ticks::every(CHECK_VOTERS_EVERY);
 
     loop {
         if leadership
@@ -333,7 +333,7 @@ async fn transfer_leadership(parts: &NodeParts, consensus: &consensus::Handle, s
 /// while. A learner that is about to vote receives messages all the time. An error costs little: the node's votes stay in
 /// its store, and a leader's next message starts openraft again.
 async fn retire_when_not_voter(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle) {
-    let mut ticks = upkeep::Ticks::every(CHECK_VOTING_RIGHT_EVERY);
+    let mut ticks = maintenance_timer::Ticks::every(CHECK_VOTING_RIGHT_EVERY);
     let mut checks = 0;
     let mut last_message = consensus.last_leader_message();
     loop {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::raft_node::CurrentRaftNode;
 use crate::store::StoreError;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Time from the node's start, which checks the file too, to the first pass.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ pub(crate) async fn run(raft: Arc<CurrentRaftNode>) {
     if raft.data_dir.is_none() {
         return;
     }
-    upkeep::sleep(FIRST_AFTER).await;
+    maintenance_timer::sleep(FIRST_AFTER).await;
     loop {
         let store = raft.store();
         match task::spawn_blocking(move || store.verify_file()).await {
@@ -28,6 +28,6 @@ pub(crate) async fn run(raft: Arc<CurrentRaftNode>) {
             Ok(Ok(()) | Err(StoreError::Closed)) | Err(_) => {}
             Ok(Err(error)) => tracing::warn!(%error, "votes not scrubbed, retrying in the next pass"),
         }
-        upkeep::sleep(CHECK_EVERY).await;
+        maintenance_timer::sleep(CHECK_EVERY).await;
     }
 }

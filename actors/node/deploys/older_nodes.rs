@@ -13,7 +13,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 const LOG_TARGET: &str = "tumen_actors::node::format_switch";
 
@@ -53,7 +53,7 @@ pub(crate) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
 /// Switches the format again whenever this node has joined a side that was partitioned during the switch.
 pub(crate) async fn repeat_on_other_sides(parts: Arc<Opaque<NodeParts>>) {
     loop {
-        upkeep::pause(CHECK_EVERY).await;
+        maintenance_timer::pause(CHECK_EVERY).await;
         let has_missed = |snapshot: &Snapshot| {
             snapshot.names(&parts.id) && !snapshot.has_tables() && snapshot.all_have(Feature::Tables)
         };

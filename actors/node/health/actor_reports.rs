@@ -20,7 +20,7 @@ use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::supervision::{ActorTracker, PauseWatch, Watchdog};
-use crate::upkeep;
+use crate::maintenance_timer;
 use crate::usage::ThreadMeter;
 
 /// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.
@@ -45,7 +45,7 @@ impl ActorTroubles {
         let mut published_at = self.clock.now();
 
         loop {
-            upkeep::pause(Watchdog::CHECK_EVERY).await;
+            maintenance_timer::pause(Watchdog::CHECK_EVERY).await;
             pause_watch.check();
             self.actor_tracker.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
             self.actor_tracker.usage().set_limits_busy(self.actor_tracker.limits().end_round());

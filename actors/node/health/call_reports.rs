@@ -16,7 +16,7 @@ use super::retained_report::RetainedReport;
 use crate::calls::outcomes::CallOutcomes;
 use crate::cluster::pubsub::Hub;
 use crate::node::membership::cluster_view::ClusterView;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// A report whose numbers change is published again after this many rounds.
 const REFRESH_ROUNDS: u32 = 6;
@@ -39,7 +39,7 @@ impl CallReports {
         let mut failing_rounds = 0_u32;
 
         loop {
-            let mut round = std::pin::pin!(upkeep::pause(ROUND));
+            let mut round = std::pin::pin!(maintenance_timer::pause(ROUND));
             loop {
                 self.view.health.report_calls(self.reason(own.as_ref(), &retained));
                 tokio::select! {

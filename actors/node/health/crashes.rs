@@ -22,7 +22,7 @@ use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::supervision::{ActorTracker, Reported};
 use crate::transport::Event;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval of the checks while the node is alert.
 const TICK: Duration = Duration::from_millis(100);
@@ -154,7 +154,7 @@ async fn follow(
             biased;
             _ = versions.changed() => {}
             () = alerted.notified() => {}
-            () = upkeep::sleep(TICK), if has_work => {}
+            () = maintenance_timer::sleep(TICK), if has_work => {}
         }
     }
 }

@@ -49,7 +49,7 @@ use crate::entities::EntityKinds;
 use crate::node::membership::cluster_view::{ClusterView, LostPartitions};
 use crate::replication::Replication;
 use crate::restore_pause::RestorePause;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval between checks for lost partitions, and for unreadable replicas.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -218,7 +218,7 @@ impl PartitionReports {
     pub(crate) async fn follow_lost(self: Arc<Self>) {
         let mut own = Vec::new();
         let mut published = BTreeMap::new();
-        let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+        let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
 
         loop {
             ticks.tick().await;
@@ -281,7 +281,7 @@ impl PartitionReports {
     pub(crate) async fn follow_unreadable(self: Arc<Self>, coordinator: ActorPort<AssignmentCoordinatorMsg>) {
         let mut own = BTreeMap::new();
         let mut reported = UnreadableReplicas::new();
-        let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+        let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
 
         loop {
             ticks.tick().await;

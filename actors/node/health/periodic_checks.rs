@@ -19,7 +19,7 @@ use crate::cluster::consensus;
 use crate::node::arbiter::outage;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
 const CHECK_CONNECTIVITY_EVERY: Duration = Duration::from_millis(100);
@@ -40,7 +40,7 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
     let mut majority_watch = LeaseWatch::default();
     let mut reported_at = MonotonicTime::ZERO;
     let mut leaderless_since = None;
-    let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
+    let mut ticks = maintenance_timer::Ticks::every(CHECK_CONNECTIVITY_EVERY);
 
     while !parts.lifecycle.is_stopping() {
         ticks.tick().await;
@@ -92,7 +92,7 @@ fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
 
 /// Checks those invariants that are not checked at each event, until the node stops.
 pub(crate) async fn check_invariants(parts: Arc<Opaque<NodeParts>>, rebalance: RebalancePolicy) {
-    let mut ticks = upkeep::Ticks::every(CHECK_INVARIANTS_EVERY);
+    let mut ticks = maintenance_timer::Ticks::every(CHECK_INVARIANTS_EVERY);
     let mut known = Version::ZERO;
     let mut since = MonotonicTime::ZERO;
     loop {

@@ -22,7 +22,7 @@ use crate::cluster::pubsub::Hub;
 use crate::names::NameTable;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::supervision::{KindUpdate, ActorTracker};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of entries in one report. Each takes up to 8 KiB, and a topic's message is limited to 1 MiB.
@@ -50,7 +50,7 @@ impl WorkReports {
 
         let mut reached = BTreeSet::new();
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             let connectivity = self.view.connectivity.borrow().clone();
             let has_new_node = !connectivity.reached.is_subset(&reached);
             reached.clone_from(&connectivity.reached);

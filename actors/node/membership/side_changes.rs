@@ -31,7 +31,7 @@ use crate::clock;
 use crate::node::consensus::raft_events;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Number of checks after which this node sends its side to every peer again.
 const ANNOUNCE_AGAIN_CHECKS: u32 = 10;
@@ -177,7 +177,7 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
     // Wait for the lease keeper to complete the departure. A founder that was elected before then would never announce
     // itself.
     while parts.runtime.lease_guard.is_leaving() {
-        upkeep::sleep(CHECK_LEFT_EVERY).await;
+        maintenance_timer::sleep(CHECK_LEFT_EVERY).await;
     }
     if parts.identity.cluster_id() != Some(id) {
         // In the meantime, the node has met another side, and joins that side.
@@ -201,7 +201,7 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut pending_losses = PendingLosses::default();
     let mut announced = None;
     let mut checks = 0_u32;
-    let mut ticks = upkeep::Ticks::every(Duration::from_millis(CHECK_EVERY_MS));
+    let mut ticks = maintenance_timer::Ticks::every(Duration::from_millis(CHECK_EVERY_MS));
 
     loop {
         ticks.tick().await;

@@ -34,7 +34,7 @@ use crate::node::membership::cluster_view::ClusterView;
 use crate::partitions::WorkerTable;
 use crate::partitions::partition_manager::SnapshotProgress;
 use crate::supervision::{ActorTracker, Reported};
-use crate::{upkeep, watch};
+use crate::{maintenance_timer, watch};
 
 const TOPIC: &str = "failed-starts";
 /// Interval between checks.
@@ -96,7 +96,7 @@ impl PlacementReports {
         let mut lacks = LackReports::default();
         let in_place = RetainedReport::new(&self.hub, "in-place");
         let mut checked = None;
-        let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+        let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };

@@ -41,7 +41,7 @@ use crate::replication::Replication;
 use crate::store::{self, Batch, Keyspace, Store};
 use crate::task;
 use crate::transport;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval between the announcements of a node's marks, if its stores were written.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
@@ -124,15 +124,15 @@ impl RollbackDetector {
         let mut saved = Instant::now();
         let mut is_new = false;
         let mut known_hash = None;
-        let mut next = upkeep::now();
+        let mut next = maintenance_timer::now();
 
         loop {
             tokio::select! {
                 biased;
-                () = upkeep::sleep_until(next) => {
+                () = maintenance_timer::sleep_until(next) => {
                     let snapshot = self.snapshots.newest();
                     let members = snapshot.as_ref().map_or(0, |snapshot| snapshot.members.len());
-                    next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
+                    next = maintenance_timer::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
                     self.announce_marks(&mut last);
                     if lease_guard.is_open() && !self.has_rolled_back() {
                         self.record_served();

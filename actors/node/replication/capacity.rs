@@ -22,7 +22,7 @@ use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::overload::capacity::{Meter, Usage};
 use crate::replication::Replication;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Interval between two measurements while every resource has more than `AMPLE` bytes to spare.
 const AMPLE_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ impl CapacityReports {
 
     /// Measures until the node stops.
     pub(crate) async fn measure(self: Arc<Self>, mut meter: Meter) {
-        let mut tables_due = upkeep::now();
+        let mut tables_due = maintenance_timer::now();
 
         loop {
             let replication = self.replication.clone();
@@ -96,8 +96,8 @@ impl CapacityReports {
                 tracing::debug!(%error, "capacity report not published, retrying");
             }
 
-            if upkeep::now() >= tables_due {
-                tables_due = upkeep::now() + TABLES_EVERY;
+            if maintenance_timer::now() >= tables_due {
+                tables_due = maintenance_timer::now() + TABLES_EVERY;
                 self.publish_tables(&usage);
             }
 
@@ -107,7 +107,7 @@ impl CapacityReports {
 
             // With many thousands of replicas, measuring takes at most a third of the time.
             let short = (2 * begun.elapsed()).clamp(CHECK_EVERY, AMPLE_CHECK_EVERY);
-            upkeep::pause(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
+            maintenance_timer::pause(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
         }
     }
 
@@ -123,13 +123,13 @@ impl CapacityReports {
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut applied = None::<Applied>;
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
             let reports = self.collect_reports(&snapshot);
             if reports.is_empty() && applied.as_ref().is_none_or(|it| it.reports.is_empty()) {
                 continue;
             }
-            let now = upkeep::now();
+            let now = maintenance_timer::now();
             let is_current = |it: &Applied| {
                 it.reports == reports
                     && Arc::ptr_eq(&it.snapshot, &snapshot)

@@ -25,7 +25,7 @@ use crate::node::lifecycle::Lifecycle;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::replication::Replication;
 use crate::transport::Transport;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Deadline for a successor to lead.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl DiskStalls {
         let mut next_transfer = self.clock.now();
 
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
 
             let votes = self.raft.store();
             let mut writers = self.replication.storage().disk_writes();

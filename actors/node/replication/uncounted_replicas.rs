@@ -10,7 +10,7 @@ use tumen_core::ids::PartitionId;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::replication::Replication;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Replicas that the snapshot still counts are queried only once in this many checks. Their replacement may complete
@@ -26,7 +26,7 @@ const REQUESTS_MAX: usize = 32;
 /// Deletes each unneeded replica once its primary confirms that other replicas have its data.
 pub(crate) async fn delete_replaced(parts: Arc<Opaque<NodeParts>>) {
     for check in 1_u64.. {
-        upkeep::pause(CHECK_EVERY).await;
+        maintenance_timer::pause(CHECK_EVERY).await;
         let includes_counted = check.is_multiple_of(COUNTED_EVERY);
         let unneeded =
             stream::iter(parts.runtime.replication.uncounted().unneeded_replicas(includes_counted));
@@ -47,13 +47,13 @@ async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
 /// Quarantines each replica that has writes whose loss an operator has accepted.
 pub(crate) async fn quarantine_abandoned(replication: Replication) {
     loop {
-        upkeep::pause(CHECK_EVERY).await;
+        maintenance_timer::pause(CHECK_EVERY).await;
         if let Err(error) = replication.uncounted().quarantine_abandoned().await {
             tracing::error!(
                 %error,
                 "replica with writes from an accepted loss cannot be quarantined, so it is kept and not used; check this node's disk"
             );
-            upkeep::sleep(RETRY_DELAY).await;
+            maintenance_timer::sleep(RETRY_DELAY).await;
         }
     }
 }

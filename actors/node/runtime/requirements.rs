@@ -10,7 +10,7 @@ use tumen_core::names::directories;
 
 use super::Runtime;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
@@ -19,7 +19,7 @@ impl Runtime {
     pub(super) async fn record_requirements(self) {
         let directories: Vec<_> = directories().collect();
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             if self.parts.view.leader().as_ref() != Some(&self.id().node) {
                 continue;
             }

@@ -7,7 +7,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
 use super::Router;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval at which client sessions are acknowledged and expired.
 const TICK_EVERY: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ impl Actor for RouterActor {
 
     async fn pre_start(&self, myself: ActorRef<Self::Msg>, (): ()) -> Result<(), ActorProcessingErr> {
         // The timer stops when this actor exits.
-        upkeep::send_every(myself, TICK_EVERY, || RouterMsg::Tick);
+        maintenance_timer::send_every(myself, TICK_EVERY, || RouterMsg::Tick);
         Ok(())
     }
 

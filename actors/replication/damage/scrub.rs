@@ -9,7 +9,7 @@ use tumen_core::time::MonotonicTime;
 use crate::clock::Clock;
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::Disk;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Average rate of a pass. It reads one file at a time, and then pauses.
 const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
@@ -42,7 +42,7 @@ impl Scrub {
     /// Runs for as long as the node does.
     pub(super) async fn run(&self, clock: Clock, disk: &Disk, replicas: &ReplicaTable) {
         self.progress.lock().checked_since = Some(clock.now());
-        upkeep::sleep(FIRST_AFTER).await;
+        maintenance_timer::sleep(FIRST_AFTER).await;
         loop {
             let begun = clock.now();
             let has_read_tables = scrub_tables(clock, disk).await;
@@ -53,14 +53,14 @@ impl Scrub {
                 progress.passes += 1;
                 progress.checked_since = Some(begun);
             }
-            upkeep::sleep((PAUSE_FACTOR * clock.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            maintenance_timer::sleep((PAUSE_FACTOR * clock.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
     }
 }
 
 /// Keeps the rate after this many bytes were read.
 async fn pause_after(len: u64) {
-    upkeep::sleep(Duration::from_secs_f64(len as f64 / BYTES_PER_SECOND)).await;
+    maintenance_timer::sleep(Duration::from_secs_f64(len as f64 / BYTES_PER_SECOND)).await;
 }
 
 /// Returns whether it could check all files.

@@ -35,7 +35,7 @@ use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
 use crate::replication::phases::{PhaseProgress, Phases};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// The part of a replica that exists while it is primary.
 pub(crate) struct PrimaryState {
@@ -512,7 +512,7 @@ impl PrimaryState {
 
         let mut entries = Vec::from_iter(self.open_requests.due_expiry(now, sessions).map(LogEntry::Expire));
         if let Some(rows) = &mut self.rows {
-            rows.clock.handle_time(now + upkeep::skipped());
+            rows.clock.handle_time(now + maintenance_timer::skipped());
             entries.extend(rows.take_expiry(key_retention));
         }
 
@@ -541,7 +541,7 @@ impl PrimaryState {
     /// The present time of the clock by which idempotency keys expire.
     pub(super) fn key_time(&mut self, now: MonotonicTime) -> Option<u64> {
         let clock = &mut self.rows.as_mut()?.clock;
-        clock.handle_time(now + upkeep::skipped());
+        clock.handle_time(now + maintenance_timer::skipped());
         Some(clock.time())
     }
 
@@ -752,7 +752,7 @@ impl PrimaryState {
             (entry.identity(), &self.sessions, &mut self.rows)
         {
             let next = LogPosition::new(fence.epoch, self.logic.own_replica().last().sequence + 1);
-            rows.clock.handle_time(now + upkeep::skipped());
+            rows.clock.handle_time(now + maintenance_timer::skipped());
             rows.by_owner = None;
             if self.kinds.has_tables()
                 && let Some((changes, reply)) = entry.changes_and_reply()

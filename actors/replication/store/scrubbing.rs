@@ -12,7 +12,7 @@ use super::journal::{replay, segments};
 use super::{Disk, records};
 use crate::replication::replica::LocalReplica;
 use crate::store::{Pages, Keyspace, Store};
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Pause after each segment.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ impl Disk {
                 );
                 trimming.intact_from = trimming.intact_from.max(number + 1);
             }
-            upkeep::sleep(PAUSE).await;
+            maintenance_timer::sleep(PAUSE).await;
         }
         Ok(())
     }

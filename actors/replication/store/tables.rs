@@ -20,7 +20,7 @@ use crate::replication::replica::{LocalReplica, TableUsage};
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::StoreError;
 use crate::table::{Merge, TableError};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Longest and shortest time between two rounds. Without the pause, each fsync of the journal would start one.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -55,13 +55,13 @@ struct LastCheckpoint {
 }
 
 /// Decides when the tables of a node get checkpoints and merges.
-pub(in crate::replication) struct TableUpkeep<'a> {
+pub(in crate::replication) struct TableMaintenance<'a> {
     disk: &'a Disk,
     replicas: &'a ReplicaTable,
     capacity: &'a CapacityGuard,
 }
 
-impl<'a> TableUpkeep<'a> {
+impl<'a> TableMaintenance<'a> {
     pub(in crate::replication) const fn new(
         disk: &'a Disk,
         replicas: &'a ReplicaTable,
@@ -77,7 +77,7 @@ impl<'a> TableUpkeep<'a> {
         let mut unsaved_since = SortedMap::new();
 
         loop {
-            upkeep::timeout(ROUND_EVERY, self.disk.checkpoint_wake.notified()).await;
+            maintenance_timer::timeout(ROUND_EVERY, self.disk.checkpoint_wake.notified()).await;
 
             let begun = Instant::now();
             let may_use_files = self.disk.may_use_files(self.replicas);
@@ -116,8 +116,8 @@ impl<'a> TableUpkeep<'a> {
 
             for (freeable, usage, replica) in all {
                 let within = self.save_within(&replica, &usage, saved_within);
-                let since = unsaved_since.get(&replica.partition).copied().unwrap_or_else(upkeep::now);
-                let is_due = within.is_some_and(|within| since + within <= upkeep::now());
+                let since = unsaved_since.get(&replica.partition).copied().unwrap_or_else(maintenance_timer::now);
+                let is_due = within.is_some_and(|within| since + within <= maintenance_timer::now());
                 if (is_due || waiting > waiting_max) && replica.request_state_write() {
                     waiting -= freeable;
                     self.disk.queue_state_write(&replica);
@@ -128,7 +128,7 @@ impl<'a> TableUpkeep<'a> {
             unsaved_since = still_unsaved;
 
             // With many thousands of replicas, this takes at most a tenth of the time.
-            upkeep::sleep(ROUND_PAUSE.max(9 * begun.elapsed())).await;
+            maintenance_timer::sleep(ROUND_PAUSE.max(9 * begun.elapsed())).await;
         }
     }
 
@@ -155,7 +155,7 @@ impl<'a> TableUpkeep<'a> {
         let mut last_checkpoints = SortedMap::new();
         loop {
             let Some((partition, merge)) = self.next_merge(len_max, &mut last_checkpoints) else {
-                upkeep::timeout(ROUND_EVERY, self.disk.merge_wake.notified()).await;
+                maintenance_timer::timeout(ROUND_EVERY, self.disk.merge_wake.notified()).await;
                 continue;
             };
             let len = merge.input_len();
@@ -165,13 +165,13 @@ impl<'a> TableUpkeep<'a> {
                 Err(TableError::Failed(reason)) => return self.disk.failure_of(reason),
                 Err(error) => {
                     tracing::warn!(%partition, %error, "runs of a table not merged, retrying");
-                    upkeep::sleep(ROUND_EVERY).await;
+                    maintenance_timer::sleep(ROUND_EVERY).await;
                 }
             }
             self.disk.checkpoint_wake.notify_one();
             if self.capacity.is_disk_short() {
                 // The next merge needs a measurement that has seen this one.
-                upkeep::sleep(2 * tumen_core::cluster::replication::capacity::CHECK_EVERY).await;
+                maintenance_timer::sleep(2 * tumen_core::cluster::replication::capacity::CHECK_EVERY).await;
             }
         }
     }
@@ -191,7 +191,7 @@ impl<'a> TableUpkeep<'a> {
         tables.shared_sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
 
         let is_short = self.capacity.is_disk_short();
-        let now = upkeep::now();
+        let now = maintenance_timer::now();
         if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.capacity_for_files() < 2 * SMALL_MERGE_LEN {
             // Two concurrent merges could use up the space that the journal needs.
             return None;

@@ -18,7 +18,7 @@ use super::{Disk, records};
 use crate::replication::replica::{DiskState, LocalReplica};
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::{Batch, StoreError};
-use crate::{clock, upkeep};
+use crate::{clock, maintenance_timer};
 use tumen_storage::compat::run_files;
 
 /// Interval between two rounds, unless a segment is full earlier.
@@ -250,7 +250,7 @@ impl Disk {
         replicas: &ReplicaTable,
         stopping: &CancellationToken,
     ) -> Result<(), StoreError> {
-        let due = || upkeep::timeout(TRIM_EVERY, self.trim_wake.notified());
+        let due = || maintenance_timer::timeout(TRIM_EVERY, self.trim_wake.notified());
         let mut last_len = 0;
         while stopping.run_until_cancelled(due()).await.is_some() {
             // Spare segments save work under load. Without load, they only take up space and prolong a restart.

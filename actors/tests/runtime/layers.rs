@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff overload partitioner trace_context \
                           storage assignment table reserved cluster partitions entities supervision crashes names backup load call_chain call_header topics";
 
-const ACTORS_ORDER: &str = "task striped actor_port upkeep log_limit subscription restore_pause node_supervisor crashes trace caller overload call_chain \
+const ACTORS_ORDER: &str = "task striped actor_port maintenance_timer log_limit subscription restore_pause node_supervisor crashes trace caller overload call_chain \
                             usage supervision transport cluster alarm tasks streams calls replication partitions entities names topics node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
@@ -63,7 +63,7 @@ const EDGES: [(&str, &str); 4] = [
     ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs entities/host.rs entities/indexes/upkeep.rs entities/messages/retries.rs \
+        "calls/delivery.rs entities/host.rs entities/indexes/maintenance.rs entities/messages/retries.rs \
          names/delivery/messenger.rs partitions/router/attempt.rs partitions/router/casts/batch.rs \
          replication/leadership/kinds.rs replication/store/loading.rs replication/store/offline/logs.rs \
          replication/store/setting_aside.rs replication/store/trimming.rs replication/store/writer.rs",

@@ -16,7 +16,7 @@ use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::child::{ChildStartInfo, actor_name};
 use tumen_actors::supervision::{Reported, StopSignal, WorkOutcome, WorkRun, text_of};
 use tumen_actors::transport::Deadline;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::NodeBoot;
 use tumen_core::backoff::Backoff;
 use tumen_core::names::children::job_run::{AttemptResult, RunOutcome};
@@ -252,7 +252,7 @@ impl Driver {
             Some(()) = replies.next() => {}
             () = self.board.changed.notified() => {}
             () = sleep_until(Deadline::after(wait).instant()) => {}
-            () = upkeep::sleep(review_after) => {}
+            () = maintenance_timer::sleep(review_after) => {}
         }
     }
 
@@ -446,7 +446,7 @@ impl Driver {
                     self.report(actor.clone(), format!("its schedules wait until they can be stored: {reason}")),
                 );
             }
-            upkeep::sleep(RETRY_BACKOFF.after(failures)).await;
+            maintenance_timer::sleep(RETRY_BACKOFF.after(failures)).await;
         }
         None
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::supervision::Reported;
-use tumen_actors::{task, upkeep};
+use tumen_actors::{task, maintenance_timer};
 use tumen_core::names::children::ending::{self, Cause, Note, Register};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{Name, directory_of};
@@ -97,7 +97,7 @@ pub(crate) async fn delete_kept(node: &Node, kind: &Kind, older_than: Duration) 
 pub(crate) async fn delete_expired(node: Node) {
     let retentions = node.names().state_retentions();
     while !retentions.is_empty() {
-        upkeep::pause(EXPIRE_EVERY).await;
+        maintenance_timer::pause(EXPIRE_EVERY).await;
         for (kind, retention) in &retentions {
             // One node is enough, and the primary of a directory may not have the kind.
             let Some(snapshot) = node.snapshot() else { break };
@@ -122,7 +122,7 @@ pub(crate) async fn delete_expired(node: Node) {
 pub(crate) async fn report_to_health(node: Node) {
     let mut reported: SortedMap<Name, Reported> = SortedMap::new();
     loop {
-        upkeep::pause(CHECK_EVERY).await;
+        maintenance_timer::pause(CHECK_EVERY).await;
         let used = node.names().table().used_ratios();
         node.runtime().health().report_directory_use(used.names.max(used.meta));
 

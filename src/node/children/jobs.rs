@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tumen_actors::names::NameFailure;
 use tumen_actors::supervision::Reported;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::Kind;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::{JobForm, JobOrder, is_named_like};
@@ -35,7 +35,7 @@ pub(crate) async fn keep(node: Node, job: DeclaredJob) {
         if let Err(error) = review(&node, &job, &mut reported).await {
             tracing::debug!(job = %job.name, %error, "job not brought up to date, retrying");
         }
-        upkeep::pause(REVIEW_EVERY).await;
+        maintenance_timer::pause(REVIEW_EVERY).await;
     }
 }
 

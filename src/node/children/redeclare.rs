@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_actors::supervision::Reported;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::backoff::Backoff;
 use tumen_core::supervision::{ActorName, Trouble};
 
@@ -62,7 +62,7 @@ pub(crate) async fn follow(node: Node, subject: DeclaredTarget) {
         if let Err(error) = change.review().await {
             tracing::debug!(name = %subject.name, %error, "declaration not applied, retrying");
         }
-        upkeep::pause(REVIEW_EVERY).await;
+        maintenance_timer::pause(REVIEW_EVERY).await;
     }
 }
 

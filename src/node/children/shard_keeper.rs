@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_actors::supervision::Reported;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::names::children::shards::{self, SetCommand};
 use tumen_core::names::{FencingToken, Name, Specification, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
@@ -61,7 +61,7 @@ pub(crate) async fn keep_sets(node: Node) {
         if is_changing {
             tokio::time::sleep(FOLLOW_EVERY).await;
         } else {
-            upkeep::pause(REVIEW_EVERY).await;
+            maintenance_timer::pause(REVIEW_EVERY).await;
         }
     }
 }

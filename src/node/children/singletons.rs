@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tumen_actors::clock::random_u64;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::child::{ChildFactory, ChildStartInfo, actor_name};
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::registry::directory::DirectoryEvent;
 use tumen_core::names::registry::era::Era;
@@ -99,7 +99,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         deploys.take_over().await;
         while jobs::awaits_own_form(node, name) {
             node.inquiries().declarations.set_requested(name);
-            upkeep::pause(REVIEW_EVERY).await;
+            maintenance_timer::pause(REVIEW_EVERY).await;
         }
 
         let mut events = node.names().events();
@@ -207,7 +207,7 @@ async fn wait_for_next_era(node: &Node, name: &Name, era: Option<Era>) {
     let mut snapshots = node.runtime().snapshots().subscribe();
     while era_of(node, name) == era && snapshots.changed().await.is_ok() {}
     // The nodes bring back what they know, with the arguments that were in force.
-    upkeep::sleep(RETRY_DELAY).await;
+    maintenance_timer::sleep(RETRY_DELAY).await;
 }
 
 /// Waits until the cluster no longer restarts the singleton, and returns the reason. `None`: this node is ending.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::NodeName;
 use tumen_core::cluster::health::margin::{Margin, StopCheck, Watch};
 use tumen_core::cluster::placement::coordinator::AskError;
@@ -50,7 +50,7 @@ impl Margins {
     /// Notes losses, and since when the margin is too small. Runs until it is cancelled.
     pub(crate) async fn follow(self) {
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             self.with_present_facts(|_| Some(()));
         }
     }

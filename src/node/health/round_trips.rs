@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_actors::transport::LaneError;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::cluster::health::skewed_clocks;
 use tumen_core::{NodeName, UnixMillis};
 
@@ -45,7 +45,7 @@ impl RoundTrips {
     pub(crate) async fn measure(self: Arc<Self>, has_http_port: bool) {
         let mut last = None;
         loop {
-            upkeep::sleep(if has_http_port { MEASURE_EVERY } else { COMPARE_EVERY }).await;
+            maintenance_timer::sleep(if has_http_port { MEASURE_EVERY } else { COMPARE_EVERY }).await;
             let peers = self.forget_disconnected();
             last = peers.iter().find(|peer| Some(*peer) > last.as_ref()).or_else(|| peers.first()).cloned();
             if let Some(peer) = &last {

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::cluster::feature::Feature;
@@ -44,7 +44,7 @@ pub(crate) async fn follow_load(node: Node) {
     let new_for = node.config().rebalance_children_after.unwrap_or_default() + SURVEY_EVERY;
 
     loop {
-        upkeep::sleep(SURVEY_EVERY).await;
+        maintenance_timer::sleep(SURVEY_EVERY).await;
         let Some(snapshot) = node.snapshot() else { continue };
         let since = |id: &NodeBoot| (id.clone(), up_since.get(id).copied().unwrap_or_else(Instant::now));
         up_since = hosts(&snapshot).map(|member| since(member.id())).collect();
@@ -70,7 +70,7 @@ pub(crate) async fn follow_load(node: Node) {
             Err(error) => tracing::warn!(%error, "moves by load were not recorded, retrying"),
         }
         balancer.forget_loads();
-        upkeep::sleep(if rounds > ROUNDS_MAX { RESTS.after(rounds - ROUNDS_MAX) } else { SURVEY_EVERY })
+        maintenance_timer::sleep(if rounds > ROUNDS_MAX { RESTS.after(rounds - ROUNDS_MAX) } else { SURVEY_EVERY })
             .await;
         moved_at = Instant::now();
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
 use tokio::runtime::Handle;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 
 pub use self::cluster::ExploredCluster;
 use self::journal::Journal;
@@ -262,7 +262,7 @@ impl Exploration {
         tokio::select! {
             biased;
             () = journal.wait_for_failure() => {}
-            () = upkeep::sleep(self.within) => journal.fail(format!(
+            () = maintenance_timer::sleep(self.within) => journal.fail(format!(
                 "it has not ended after {:?} of virtual time, so it waits for something that doesn't come; if it needs \
                  more time, set `within`",
                 self.within

@@ -9,13 +9,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tumen_actors::upkeep::Standstills;
+use tumen_actors::maintenance_timer::Standstills;
 use tumen_core::UnixMillis;
 
 use super::{CHECK_EVERY, Member, Stability, TestCluster};
 
 /// Time at the end of an advance in which the upkeep runs, so that replicas are up to date and idempotency keys expire.
-const UPKEEP_AT_END: Duration = Duration::from_millis(1500);
+const MAINTENANCE_AT_END: Duration = Duration::from_millis(1500);
 /// Time that the nodes get to react to a fault that lasts.
 const REACT_WITHIN: Duration = Duration::from_secs(10);
 /// The same, if the cluster doesn't settle: it may lack a majority or a replica for as long as the fault lasts.
@@ -51,10 +51,10 @@ impl TestCluster {
     pub(super) async fn skip(&self, duration: Duration) {
         let end = Instant::now() + duration;
         let mut stability = Stability::new();
-        while Instant::now() + UPKEEP_AT_END < end {
+        while Instant::now() + MAINTENANCE_AT_END < end {
             if self.is_at_rest(stability.check(self).is_ok()) {
                 let _standstill = Standstill::begin(self);
-                drop(timeout_at(end - UPKEEP_AT_END, self.standstill_ended.notified()).await);
+                drop(timeout_at(end - MAINTENANCE_AT_END, self.standstill_ended.notified()).await);
                 stability = Stability::new();
             } else {
                 sleep(CHECK_EVERY).await;

@@ -452,7 +452,7 @@ impl ChildActor {
     fn set_alarm(&self, state: &mut ChildState) {
         let due = state.host.next_timer();
         if due.is_some() && self.control.supervised.is_suspended(HandlerKind::Timer) {
-            state.alarm.set_for_upkeep(CHECK_AGAIN_EVERY);
+            state.alarm.set_on_maintenance_timer(CHECK_AGAIN_EVERY);
         } else {
             state.alarm.set_for_timer(due, &self.lease_guard);
         }

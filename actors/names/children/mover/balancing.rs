@@ -18,7 +18,7 @@ use tumen_core::names::children::shards;
 use tumen_core::names::directories;
 
 use super::{Mover, TICK_EVERY, pin_older_sets};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval between checks of the sets.
 const CHECK_SETS_EVERY: Duration = Duration::from_millis(500);
@@ -77,7 +77,7 @@ impl Mover {
                 was_exact &= outcome.busy == 0;
                 sleep(rests.after(&outcome)).await;
             }
-            upkeep::pause(CHECK_SETS_EVERY).await;
+            maintenance_timer::pause(CHECK_SETS_EVERY).await;
         }
     }
 

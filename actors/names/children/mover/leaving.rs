@@ -12,7 +12,7 @@ use tumen_core::names::children::planner::{Goal, Move};
 
 use super::Mover;
 use crate::names::registry::peer_requests::{PeerReply, PeerRequest, StopStage};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Delays between plans. Planning is repeated because a directory may assign a child to this node before it learns of
 /// the departure.
@@ -49,7 +49,7 @@ impl Mover {
             if !moves.is_empty() {
                 unfit.extend(self.hand_over(moves).await.unfit);
             } else if unfit.is_empty() {
-                upkeep::sleep(delay).await;
+                maintenance_timer::sleep(delay).await;
                 delay = RETRY_BACKOFF.next(delay);
             } else {
                 // The remaining children have no better node.
@@ -102,7 +102,7 @@ impl Mover {
     /// cluster that stops as a whole announce no departure.
     async fn wait_until_all_stop(&self, members: &[MemberFacts]) {
         while self.stop_time.lock().is_none() {
-            upkeep::pause(ASK_EVERY).await;
+            maintenance_timer::pause(ASK_EVERY).await;
         }
         for member in members.iter().filter(|it| it.accepts_children && !it.kinds.is_empty()) {
             while !self.is_stopping(&member.node).await {

@@ -18,7 +18,7 @@ use tumen_core::names::directories;
 
 use super::{Trees, enrolment};
 use crate::task;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Time in which changes are collected for one plan.
 const COLLECT_FOR: Duration = Duration::from_millis(5);
@@ -41,7 +41,7 @@ impl Trees {
             if self.table.forest(|forest| forest.is_settled()) {
                 let _ = unsettled.changed().await;
             } else {
-                upkeep::timeout(RETRY_EVERY, unsettled.changed()).await;
+                maintenance_timer::timeout(RETRY_EVERY, unsettled.changed()).await;
             }
             tokio::time::sleep(COLLECT_FOR).await;
             self.run_round().await;

@@ -16,12 +16,12 @@ use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let mut snapshots = parts.view.snapshots.subscribe();
     loop {
-        upkeep::timeout(arbitration.retry_delay(), snapshots.changed()).await;
+        maintenance_timer::timeout(arbitration.retry_delay(), snapshots.changed()).await;
         let snapshot = snapshots.borrow_and_update().clone();
         let lenders = match &snapshot {
             Some(snapshot) => lenders_of_member(&parts, &arbitration, snapshot),

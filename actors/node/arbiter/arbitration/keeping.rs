@@ -35,7 +35,7 @@ use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Form, Overwrit
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Minimum delay between two writes of the copy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
     let mut pause = PAUSE_MIN;
     let mut outrun = 0;
     loop {
-        upkeep::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
+        maintenance_timer::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
         let Some(lineage) = renewed_lineage(&parts) else {
             local_copy = None;
             stored_at = parts.clock.now();
@@ -157,7 +157,7 @@ async fn erase(parts: Arc<Opaque<NodeParts>>, user: CopyStore, window: Duration)
     let store = Store::new(user, window);
     let mut windows = 1;
     loop {
-        upkeep::pause(window * windows).await;
+        maintenance_timer::pause(window * windows).await;
         if !is_turned_off(&parts) {
             continue;
         }

@@ -13,14 +13,14 @@ use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::power_cuts;
 use crate::opaque::Opaque;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// The missing replicas have one window to return.
 pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let window = arbitration.window;
     let mut since: SortedMap<PartitionId, MonotonicTime> = SortedMap::new();
     loop {
-        upkeep::sleep(arbitration.retry_delay()).await;
+        maintenance_timer::sleep(arbitration.retry_delay()).await;
         let now = parts.clock.now();
         let mut due = blocked_partitions(&parts, arbitration.may_lose_data);
         since.retain(|partition, _| due.contains(partition));

@@ -20,7 +20,7 @@ use crate::node::membership::bootstrap;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering::{self, NotRecovered};
 use crate::opaque::Opaque;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Who wants a takeover.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) async fn take_over(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Ar
     match outcome {
         Ok(partitions) => {
             while !losses::record(&parts, &arbitration, &partitions).await {
-                upkeep::sleep(arbitration.retry_delay()).await;
+                maintenance_timer::sleep(arbitration.retry_delay()).await;
             }
         }
         Err(err) => tracing::info!(why = %err, "cluster not taken over"),
@@ -56,7 +56,7 @@ async fn recover(
 ) -> Result<BTreeSet<PartitionId>, NotRecovered> {
     let (survey, held, mut stored) = recovering::survey_remains(parts, arbitration.window / 10).await?;
     if survey.better.is_some() {
-        upkeep::sleep(arbitration.window / 10).await;
+        maintenance_timer::sleep(arbitration.window / 10).await;
     }
     let claim = claim_as_survivor(parts, arbitration, survey.lineage, Claimant::Node, &mut stored).await?;
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::text::{Link, id_of};
 use crate::cluster::arbiter::{Answer, Arbiter, PART_PLACES, Record};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 const LOG_TARGET: &str = "tumen_actors::node::arbitration::keeping::places";
 
@@ -146,7 +146,7 @@ impl Places {
 }
 
 async fn ask<T>(within: Duration, response: Answer<'_, T>) -> Result<T, CopyFailure> {
-    match upkeep::timeout(within, AssertUnwindSafe(response).catch_unwind()).await {
+    match maintenance_timer::timeout(within, AssertUnwindSafe(response).catch_unwind()).await {
         Some(Ok(outcome)) => outcome.map_err(|err| CopyFailure::Store(err.to_string())),
         Some(Err(_)) => Err(CopyFailure::Panicked),
         None => Err(CopyFailure::Timeout(within)),

@@ -9,7 +9,7 @@ use tumen_core::ClusterName;
 use tumen_core::cluster::arbiter::Record;
 
 use crate::cluster::arbiter::{Answer, Arbiter};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Why the record was not read, or may not have been written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,7 +85,7 @@ impl Store {
     }
 
     async fn ask<T>(&self, response: Answer<'_, T>) -> Result<T, Failure> {
-        match upkeep::timeout(self.within, AssertUnwindSafe(response).catch_unwind()).await {
+        match maintenance_timer::timeout(self.within, AssertUnwindSafe(response).catch_unwind()).await {
             Some(Ok(outcome)) => outcome.map_err(|err| Failure::Store(err.to_string())),
             Some(Err(_)) => Err(Failure::Panicked),
             None => Err(Failure::Timeout(self.within)),

@@ -10,7 +10,7 @@ use super::{PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::cluster::pubsub::Hub;
 use crate::node::health::retained_report::RetainedReport;
 use crate::replication::ReplicaTable;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -37,7 +37,7 @@ impl PartitionReports {
     pub(crate) async fn follow_conditions(self: Arc<Self>) {
         let mut known = Vec::new();
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             for condition in &self.conditions {
                 let mut own = (condition.find)(self.replication.replicas());
                 own.truncate(REPORTED_MAX);

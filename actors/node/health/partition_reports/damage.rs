@@ -9,7 +9,7 @@ use tumen_core::partitions::damage::Stage;
 
 use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::replication::{ClusterDamage, DamageReport};
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Number of a node's replicas at one stage whose details it publishes.
 const DETAILED_MAX: usize = 8;
@@ -21,7 +21,7 @@ impl PartitionReports {
     pub(crate) async fn follow_damage(self: Arc<Self>) {
         let mut known = Vec::new();
         loop {
-            upkeep::pause(CHECK_EVERY).await;
+            maintenance_timer::pause(CHECK_EVERY).await;
             if let Err(error) = self.damage.publish(self.own_damage()) {
                 tracing::warn!(%error, "report about damaged replicas not published");
             }

@@ -13,7 +13,7 @@ use tumen_core::ids::PartitionId;
 use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::upkeep;
+use crate::maintenance_timer;
 
 /// Interval between checks while replicas lag.
 const CHECK_LAGGING_EVERY: Duration = Duration::from_millis(50);
@@ -31,7 +31,7 @@ impl PartitionReports {
         let mut published: Option<(Vec<PartitionId>, Instant)> = None;
         loop {
             let is_complete = published.as_ref().is_some_and(|(lagging, _)| lagging.is_empty());
-            upkeep::pause(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
+            maintenance_timer::pause(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
             // The node must notice that it has caught up even if nobody checks its readiness.
             self.replication.completeness().check_caught_up(&snapshot);
@@ -58,7 +58,7 @@ impl PartitionReports {
             }
             self.view.lagging.lock().clone_from(&reports);
             coordinator.cast(AssignmentCoordinatorMsg::Lagging(reports));
-            if matches!(upkeep::timeout(REPEAT_EVERY, changes.recv()).await, Some(None)) {
+            if matches!(maintenance_timer::timeout(REPEAT_EVERY, changes.recv()).await, Some(None)) {
                 return;
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_actors::names::children::child::actor_name;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::SortedMap;
 use tumen_core::names::children::permanently_failed::{self, PermanentlyFailed};
 use tumen_core::names::children::shards::{self, SetCommand};
@@ -166,7 +166,7 @@ impl DeclaredTarget {
             if is_known {
                 return Some(failed);
             }
-            upkeep::sleep(LOOK_EVERY).await;
+            maintenance_timer::sleep(LOOK_EVERY).await;
             intervals += 1;
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_actors::names::{NameFailure, NameTable};
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::names::children::declaration::{self, Heir};
 use tumen_core::names::children::schedules;
 use tumen_core::names::children::specification::is_same_child;
@@ -50,7 +50,7 @@ impl<'a> Deploys<'a> {
                     tracing::debug!(%name, %error, "directory of a singleton did not respond, retrying");
                 }
             }
-            upkeep::pause(REVIEW_EVERY).await;
+            maintenance_timer::pause(REVIEW_EVERY).await;
         }
     }
 
@@ -121,7 +121,7 @@ impl<'a> Deploys<'a> {
                     tracing::debug!(%name, %error, "singleton not brought up to date, retrying");
                 }
             }
-            upkeep::pause(REVIEW_EVERY).await;
+            maintenance_timer::pause(REVIEW_EVERY).await;
         }
     }
 
@@ -150,7 +150,7 @@ impl<'a> Deploys<'a> {
     pub(super) async fn wait_for_restore(&self) -> bool {
         let was_restoring = self.is_restoring();
         while self.is_restoring() {
-            upkeep::pause(REVIEW_EVERY).await;
+            maintenance_timer::pause(REVIEW_EVERY).await;
         }
         was_restoring
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::JobForm;
 use tumen_core::supervision::Trouble;
@@ -24,7 +24,7 @@ pub(super) async fn wait_for_restart(node: &Node, singleton: &Singleton) {
         if table.job(&singleton.name).is_some_and(|job| job.form == JobForm::Sharded) {
             return;
         }
-        upkeep::pause(REVIEW_EVERY).await;
+        maintenance_timer::pause(REVIEW_EVERY).await;
 
         // An older node drops a whole report if it doesn't know one of the problems in it.
         let is_known = node.snapshot().is_some_and(|it| it.all_have(Feature::Jobs));

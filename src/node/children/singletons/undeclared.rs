@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::names::{Name, directories};
 use tumen_core::supervision::Trouble;
 
@@ -18,7 +18,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 pub(crate) async fn report_undeclared(node: Node) {
     let mut found: BTreeMap<Name, Option<Reported>> = BTreeMap::new();
     loop {
-        upkeep::pause(CHECK_EVERY).await;
+        maintenance_timer::pause(CHECK_EVERY).await;
         let before = std::mem::take(&mut found);
         for name in declared_by_others(&node) {
             if node.inquiries().declarations.none_declares(&name).await {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
 use tumen_actors::supervision::own_starts::{Family, Starts};
-use tumen_actors::upkeep;
+use tumen_actors::maintenance_timer;
 use tumen_core::ids::{Kind, NodeName};
 use tumen_core::supervision::Trouble;
 
@@ -22,7 +22,7 @@ const RUNS_ELSEWHERE: &str = "it runs on";
 pub(crate) async fn report_own_failures(node: Node) {
     let mut reported: Vec<Reported> = Vec::new();
     loop {
-        upkeep::pause(CHECK_EVERY).await;
+        maintenance_timer::pause(CHECK_EVERY).await;
         let mut failing = node.runtime().lease_guard().actor_tracker().own_starts().failing();
         // After an outage, an only child has failed on all nodes but one.
         failing.retain(|family| running_in(&node, family, 2, |_, _| true).len() > 1);

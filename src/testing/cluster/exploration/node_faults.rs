@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tumen_actors::{task, upkeep};
+use tumen_actors::{task, maintenance_timer};
 use tumen_core::cluster::placement::snapshot::Mode;
 
 use super::cluster::{ExploredCluster, Phase};
@@ -84,7 +84,7 @@ impl ExploredCluster {
         for _ in 0..SERIES_LEN {
             let _turn = self.turn.lock().await;
             let mut found = self.saboteur.aim(Moments::OfInstances, self.strike(Fault::Freeze));
-            let aimed = upkeep::timeout(Duration::from_millis(AIM_WITHIN_MS), &mut found).await;
+            let aimed = maintenance_timer::timeout(Duration::from_millis(AIM_WITHIN_MS), &mut found).await;
             let Some(number) = aimed.map_or_else(|| found.try_recv().ok(), Result::ok) else { return };
 
             self.freeze_for(number, self.draw_length(LONG_MS)).await;
@@ -145,7 +145,7 @@ impl ExploredCluster {
 
         // This wait stands still while the test skips time, so the fault hits the work that is due next.
         let within = Duration::from_millis(self.saboteur.draw(AIM_WITHIN_MS));
-        let aimed = self.unless_ending(upkeep::timeout(within, &mut found)).await.flatten();
+        let aimed = self.unless_ending(maintenance_timer::timeout(within, &mut found)).await.flatten();
         aimed.map_or_else(|| found.try_recv().ok(), Result::ok)
     }
 

@@ -28,7 +28,7 @@ use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering::NotRecovered;
 use crate::opaque::Opaque;
-use crate::{task, upkeep};
+use crate::{task, maintenance_timer};
 
 /// Interval between checks for directories that await the copy, while the node waits for one.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -233,7 +233,7 @@ pub(super) async fn restore_directories(parts: Arc<Opaque<NodeParts>>, arbitrati
     let mut pause = RETRY_AFTER;
     loop {
         // The table receives a snapshot a moment after this task.
-        if upkeep::timeout(pause, snapshots.changed()).await.is_some() {
+        if maintenance_timer::timeout(pause, snapshots.changed()).await.is_some() {
             pause = RETRY_AFTER;
             continue;
         }

@@ -36,7 +36,7 @@ use crate::entities::partition::reads::Reads;
 use crate::entities::per_node::indexes::Distrusted;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::table::from_caches;
-use crate::{codec, upkeep, watch};
+use crate::{codec, maintenance_timer, watch};
 use tumen_core::entities::EntityRecord;
 
 /// Delay before failed work is retried.
@@ -313,7 +313,7 @@ impl Indexes {
         let check = self.all.iter().position(|it| may_run(it) && it.check.is_some());
         self.next = match build {
             None if !is_open || self.all.iter().any(|it| it.is_paused) => {
-                Some(upkeep::sleep(RETRY_PAUSE).map(|()| Step::Retry).boxed())
+                Some(maintenance_timer::sleep(RETRY_PAUSE).map(|()| Step::Retry).boxed())
             }
             _ => build.or(check).map(|place| self.all[place].prepare_round(partition, place)),
         };

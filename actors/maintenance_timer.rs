@@ -1,9 +1,9 @@
-//! The timers of [`tumen_base::upkeep`], also for actors.
+//! The timers of [`tumen_base::maintenance_timer`], also for actors.
 
 use std::time::Duration;
 
 use ractor::{ActorRef, ActorStatus};
-pub use tumen_base::upkeep::*;
+pub use tumen_base::maintenance_timer::*;
 
 use crate::task;
 
