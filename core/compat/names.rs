@@ -71,8 +71,8 @@ impl NodeReport {
     /// Returns the report for a primary without `Feature::RefusedEnds`, which counts an exit after tumen's rejection as
     /// a failure.
     pub fn without_refused_end(self) -> Self {
-        let Self::Refused { name, claim_number, reason, handed } = self else { return self };
-        Self::Ended { name, claim_number, exit: Some(Exit::Failed(reason)), handed: Some(handed) }
+        let Self::Refused { name, claim_number, reason, handover_state } = self else { return self };
+        Self::Ended { name, claim_number, exit: Some(Exit::Failed(reason)), handover_state: Some(handover_state) }
     }
 
     /// Returns the report for a primary without `Feature::TaggedFields`, which counts a rejected start as a failure.
@@ -88,9 +88,9 @@ impl NodeReport {
     /// Returns the report for a primary without `Feature::Supervision`, if it needs one.
     pub fn for_older_primary(self) -> Option<Self> {
         match self {
-            Self::Restarted { name, claim_number, handed } => {
+            Self::Restarted { name, claim_number, handover_state } => {
                 let exit = Some(Exit::Failed(Blameless::Restarted.to_string()));
-                Some(Self::Ended { name, claim_number, exit, handed: Some(handed) })
+                Some(Self::Ended { name, claim_number, exit, handover_state: Some(handover_state) })
             }
             Self::Pauses { .. } => None,
             other => Some(other),

@@ -224,7 +224,7 @@ impl<C> ChildContext<C> {
     /// Returns the bytes that the previous instance handed over. Returns `None` if there was no previous instance, if
     /// it did not move gracefully, or if it handed over nothing. Failed starts in between are ignored.
     pub fn handed(&self) -> Option<&Bytes> {
-        Some(&self.info.handed).filter(|handed| !handed.is_empty())
+        Some(&self.info.handover_state).filter(|handover_state| !handover_state.is_empty())
     }
 
     /// Prepares for a handler whose reply has this type. Returns the state of the timers before it.

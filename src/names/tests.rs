@@ -18,7 +18,7 @@ use crate::message::{Message, encode};
 use crate::node::Application;
 use crate::text::text_of;
 
-fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
+fn child_info(args: &impl Serialize, handover_state: &'static [u8]) -> ChildStartInfo {
     ChildStartInfo {
         actor: 1,
         name: Name::new("one").unwrap(),
@@ -26,7 +26,7 @@ fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
         fence: FencingToken(7),
         node: NodeBoot::new(NodeName::new("node-1").unwrap(), Boot(3)),
         args: encode(args, Encoding::Positional).unwrap(),
-        handed: Bytes::from_static(handed),
+        handover_state: Bytes::from_static(handover_state),
         stop_signal: tumen_actors::supervision::StopSignal::default(),
         tasks: tumen_actors::tasks::Tasks::default(),
     }
@@ -63,8 +63,8 @@ async fn an_echo_counts_and_hands_its_count_over_as_it_moves() {
     assert_eq!(call(&mut *echo, &say("hello")).await, Ok(answered));
     assert_eq!(call(&mut *echo, &say("")).await.map(|it| it.count), Ok(2));
     assert_eq!(echo.exit_request(), None);
-    let handed = echo.hand_over().await.unwrap();
-    assert_eq!(&*handed, 2_u64.to_le_bytes());
+    let handover_state = echo.hand_over().await.unwrap();
+    assert_eq!(&*handover_state, 2_u64.to_le_bytes());
     let next = child_info(&"args", &[2, 0, 0, 0, 0, 0, 0, 0]);
     let mut next = start_child::<Echo>(Echo::handlers, next).await.unwrap();
     assert_eq!(call(&mut *next, &say(STOP)).await.map(|it| it.count), Ok(3), "it answers first");

@@ -57,7 +57,7 @@ pub struct ChildStartInfo {
     /// Arguments of the child.
     pub args: Bytes,
     /// Data that the last instance handed over; empty if there is none.
-    pub handed: Bytes,
+    pub handover_state: Bytes,
     /// Raised when the instance is to stop.
     pub stop_signal: StopSignal,
     /// The linked tasks of the instance.

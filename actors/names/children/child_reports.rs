@@ -98,15 +98,15 @@ fn len_of(report: &NodeReport) -> usize {
     match report {
         NodeReport::Started { name: of, .. } | NodeReport::HolderGone { name: of, .. } => name(of),
         NodeReport::NotStarted { name: of, reason, .. } => name(of) + reason.to_string().len(),
-        NodeReport::Ended { name: of, exit, handed, .. } => {
+        NodeReport::Ended { name: of, exit, handover_state, .. } => {
             let reason = match exit {
                 Some(Exit::Failed(reason)) => reason.len(),
                 Some(Exit::Normal) | None => 0,
             };
-            name(of) + reason + handed.as_ref().map_or(0, Bytes::len)
+            name(of) + reason + handover_state.as_ref().map_or(0, Bytes::len)
         }
-        NodeReport::Restarted { name: of, handed, .. } => name(of) + handed.len(),
-        NodeReport::Refused { name: of, reason, handed, .. } => name(of) + reason.len() + handed.len(),
+        NodeReport::Restarted { name: of, handover_state, .. } => name(of) + handover_state.len(),
+        NodeReport::Refused { name: of, reason, handover_state, .. } => name(of) + reason.len() + handover_state.len(),
         NodeReport::Pauses { kind, .. } => 64 + kind.as_str().len(),
         NodeReport::Audited => 16,
     }

@@ -240,7 +240,7 @@ impl DistributedSupervisor {
         let mut actions = std::collections::VecDeque::from(actions);
         while let Some(action) = actions.pop_front() {
             match action {
-                Action::Spawn { instance, name, spec, handed } => {
+                Action::Spawn { instance, name, spec, handover_state } => {
                     let Some(factory) = self.shared.kinds.factory_of(&spec.kind, &name) else {
                         let more = self.with_children(|children| {
                             children.handle_not_started(instance, ChildStartError::NoSuchKind)
@@ -257,7 +257,7 @@ impl DistributedSupervisor {
                         node: self.shared.link.me.clone(),
                         actor: self.shared.actors.next_number(),
                         args: spec.args.clone(),
-                        handed,
+                        handover_state,
                         tasks: Tasks::new(stop_signal.clone()),
                         stop_signal,
                     };
@@ -404,7 +404,7 @@ impl DistributedSupervisor {
         self.remove_instance(state, instance, reason);
 
         let actions = self.with_children(|children| match outcome.is_restarted {
-            true => children.handle_restarted(instance, outcome.handed),
+            true => children.handle_restarted(instance, outcome.handover_state),
             false => children.handle_not_started(instance, cause),
         });
         self.perform(myself, state, actions);
@@ -427,13 +427,13 @@ impl DistributedSupervisor {
         };
         let running = self.remove_instance(state, instance, reason);
 
-        let InstanceOutcome { handed, is_restarted, is_refused, .. } =
+        let InstanceOutcome { handover_state, is_restarted, is_refused, .. } =
             running.map(|it| it.take_outcome()).unwrap_or_default();
         let actions = self.with_children(|children| match exit {
-            _ if is_restarted => children.handle_restarted(instance, handed),
-            Exit::Failed(cause) if is_refused => children.handle_refused(instance, cause, handed),
+            _ if is_restarted => children.handle_restarted(instance, handover_state),
+            Exit::Failed(cause) if is_refused => children.handle_refused(instance, cause, handover_state),
             // Even empty data is reported. An older primary would otherwise keep the data of an earlier move.
-            exit => children.handle_ended(instance, exit, Some(handed)),
+            exit => children.handle_ended(instance, exit, Some(handover_state)),
         });
         self.perform(myself, state, actions);
     }

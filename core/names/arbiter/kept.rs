@@ -44,7 +44,8 @@ struct KeptChild {
     value: Bytes,
     /// False during its first start, whose failure frees the name.
     has_run: bool,
-    handed: Bytes,
+    #[serde(rename = "handed")]
+    handover_state: Bytes,
     /// The child's saved state, or empty if it has none. Stored as metadata, it would repeat the name twice.
     saved: Bytes,
 }
@@ -82,7 +83,7 @@ impl Contents {
                 spec: Arc::clone(&child.spec),
                 value: claim.value.clone(),
                 has_run: child.restarts > 0 || !awaits_start,
-                handed: if awaits_start { child.handed.clone() } else { Bytes::new() },
+                handover_state: if awaits_start { child.handover_state.clone() } else { Bytes::new() },
                 saved: saved.map(|saved| saved.state).unwrap_or_default(),
             });
         }
@@ -132,7 +133,7 @@ impl Contents {
 impl KeptChild {
     fn len(&self) -> usize {
         let name_len = self.name.as_bytes().len();
-        name_len + self.spec.args.len() + self.value.len() + self.handed.len() + self.saved.len()
+        name_len + self.spec.args.len() + self.value.len() + self.handover_state.len() + self.saved.len()
     }
 }
 
@@ -195,7 +196,7 @@ impl Part {
                     name: name.clone(),
                     claim_number: FencingToken(last),
                     reason: Reason::Moved,
-                    handed: Some(child.handed.clone()),
+                    handover_state: Some(child.handover_state.clone()),
                 });
             }
         }

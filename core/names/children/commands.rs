@@ -425,8 +425,8 @@ impl StartCommands {
             for name in directory.on_node(&node) {
                 let Some(claim) = directory.get(name) else { continue };
                 let Some(child) = claim.child() else { continue };
-                let handed = has_stale_state(child).then(Bytes::new);
-                if handed.is_none() && directory.tree_record(name).is_none() {
+                let handover_state = has_stale_state(child).then(Bytes::new);
+                if handover_state.is_none() && directory.tree_record(name).is_none() {
                     continue;
                 }
 
@@ -434,7 +434,7 @@ impl StartCommands {
                 let claim_number = claim.number;
                 let reason = Reason::NodeDown;
                 let change = match restarts_without_node(child) {
-                    true => Change::Unassigned { name: name.clone(), claim_number, reason, handed },
+                    true => Change::Unassigned { name: name.clone(), claim_number, reason, handover_state },
                     false => Change::Released { name: name.clone(), claim_number, reason },
                 };
                 actions.extend(self.commit_change(name.clone(), claim_number, change));
@@ -539,8 +539,8 @@ impl StartCommands {
             }
             ChildStatus::Starting { node } if serves && !self.lacks_labels(node, &child.spec) => {
                 let spec = child.spec.clone();
-                let handed = child.handed.clone();
-                let command = ChildCommand::Start { name: name.clone(), claim_number, spec, handed };
+                let handover_state = child.handover_state.clone();
+                let command = ChildCommand::Start { name: name.clone(), claim_number, spec, handover_state };
                 batches.entry(node.clone()).or_default().push(command);
                 next.sent_count += 1;
             }
@@ -632,7 +632,7 @@ impl StartCommands {
 
 /// True if a child whose node was removed would start again with the state of an earlier move.
 fn has_stale_state(child: &Child) -> bool {
-    !child.handed.is_empty()
+    !child.handover_state.is_empty()
         && !matches!(child.status, ChildStatus::Starting { .. })
         && restarts_without_node(child)
 }

@@ -70,7 +70,8 @@ pub enum ChildCommand {
         /// Specification of the child.
         spec: Arc<Specification>,
         /// State from the previous instance.
-        handed: Bytes,
+        #[serde(rename = "handed")]
+        handover_state: Bytes,
     },
     /// Stop this child, or never start it. The node reports [`NodeReport::Ended`].
     Stop {
@@ -143,7 +144,8 @@ pub enum NodeReport {
         /// Result of the child. `None`: this node has no record of it.
         exit: Option<Exit>,
         /// State for the next instance.
-        handed: Option<Bytes>,
+        #[serde(rename = "handed")]
+        handover_state: Option<Bytes>,
     },
     /// The actor that held a name has exited.
     HolderGone {
@@ -162,7 +164,8 @@ pub enum NodeReport {
         #[serde(rename = "number")]
         claim_number: FencingToken,
         /// State that the instance received and has not used.
-        handed: Bytes,
+        #[serde(rename = "handed")]
+        handover_state: Bytes,
     },
     /// The restart backoff that a kind has set. It precedes the reports of failures, because a primary may not have the
     /// kind.
@@ -185,7 +188,8 @@ pub enum NodeReport {
         #[serde(rename = "why")]
         reason: String,
         /// State that the instance received and has not used.
-        handed: Bytes,
+        #[serde(rename = "handed")]
+        handover_state: Bytes,
     },
 }
 
@@ -225,7 +229,7 @@ pub enum Action {
         /// Specification of the child.
         spec: Arc<Specification>,
         /// State from the previous instance.
-        handed: Bytes,
+        handover_state: Bytes,
     },
     /// Stop an instance. Report the result with [`RunningChildren::handle_ended`].
     Stop {
@@ -376,16 +380,16 @@ impl RunningChildren {
             }
 
             match command {
-                ChildCommand::Start { name, claim_number, spec, handed } => {
+                ChildCommand::Start { name, claim_number, spec, handover_state } => {
                     let id = InstanceId { directory, number: claim_number };
-                    actions.extend(self.start(id, name, spec, handed));
+                    actions.extend(self.start(id, name, spec, handover_state));
                 }
                 ChildCommand::Stop { name, claim_number, moves } => {
                     let id = InstanceId { directory, number: claim_number };
                     match self.instances.get_mut(&id) {
                         Some(instance) => instance.stop(id, moves, &mut actions),
                         None => {
-                            let report = NodeReport::Ended { name, claim_number, exit: None, handed: None };
+                            let report = NodeReport::Ended { name, claim_number, exit: None, handover_state: None };
                             actions.push(Action::Report { directory, report });
                         }
                     }
@@ -401,7 +405,7 @@ impl RunningChildren {
                     for (name, claim_number) in running {
                         let known = self.instances.get(&InstanceId { directory, number: claim_number });
                         let report = match known.map(|instance| &instance.state) {
-                            None => NodeReport::Ended { name, claim_number, exit: None, handed: None },
+                            None => NodeReport::Ended { name, claim_number, exit: None, handover_state: None },
                             Some(State::Ended(report)) => report.clone(),
                             Some(State::Starting { .. } | State::Running { .. } | State::Stopping) => {
                                 continue;
@@ -427,7 +431,7 @@ impl RunningChildren {
         id: InstanceId,
         name: Name,
         spec: Arc<Specification>,
-        handed: Bytes,
+        handover_state: Bytes,
     ) -> Option<Action> {
         let directory = id.directory;
         let claim_number = id.number;
@@ -444,7 +448,7 @@ impl RunningChildren {
         }
         let state = State::Starting { stop: None };
         self.instances.insert(id, Instance { name: name.clone(), restart: spec.restart, state });
-        Some(Action::Spawn { instance: id, name, spec, handed })
+        Some(Action::Spawn { instance: id, name, spec, handover_state })
     }
 
     /// An instance runs.
@@ -471,7 +475,7 @@ impl RunningChildren {
     }
 
     /// An instance has exited, on its own or on a command.
-    pub fn handle_ended(&mut self, id: InstanceId, exit: Exit, handed: Option<Bytes>) -> Vec<Action> {
+    pub fn handle_ended(&mut self, id: InstanceId, exit: Exit, handover_state: Option<Bytes>) -> Vec<Action> {
         if id.directory == ORPHANED {
             // A later transfer of the name finds no instance here.
             self.orphans.retain(|_, orphan| orphan.id != id);
@@ -479,25 +483,25 @@ impl RunningChildren {
         }
         let Some(instance) = self.instances.get(&id) else { return Vec::new() };
         let report =
-            NodeReport::Ended { name: instance.name.clone(), claim_number: id.number, exit: Some(exit), handed };
+            NodeReport::Ended { name: instance.name.clone(), claim_number: id.number, exit: Some(exit), handover_state };
         self.end(id, report)
     }
 
-    /// An instance has exited because an operator restarts it. `handed` is the handover state that it has not used.
-    pub fn handle_restarted(&mut self, id: InstanceId, handed: Bytes) -> Vec<Action> {
+    /// An instance has exited because an operator restarts it. `handover_state` is the handover state that it has not used.
+    pub fn handle_restarted(&mut self, id: InstanceId, handover_state: Bytes) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Normal, None);
         };
-        let report = NodeReport::Restarted { name: instance.name.clone(), claim_number: id.number, handed };
+        let report = NodeReport::Restarted { name: instance.name.clone(), claim_number: id.number, handover_state };
         self.end(id, report)
     }
 
     /// An instance has exited because tumen rejected one of its requests.
-    pub fn handle_refused(&mut self, id: InstanceId, reason: String, handed: Bytes) -> Vec<Action> {
+    pub fn handle_refused(&mut self, id: InstanceId, reason: String, handover_state: Bytes) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Failed(reason), None);
         };
-        let report = NodeReport::Refused { name: instance.name.clone(), claim_number: id.number, reason, handed };
+        let report = NodeReport::Refused { name: instance.name.clone(), claim_number: id.number, reason, handover_state };
         self.end(id, report)
     }
 

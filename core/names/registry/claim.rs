@@ -100,7 +100,8 @@ pub struct Child {
     pub restarts: u32,
     /// State that the previous instance handed over at a planned move. It is cleared when an instance that started with
     /// it exits.
-    pub handed: Bytes,
+    #[serde(rename = "handed")]
+    pub handover_state: Bytes,
 }
 
 /// The holder of a name.

@@ -123,7 +123,8 @@ pub enum Change {
         /// Reason for the exit.
         reason: Reason,
         /// State for the next instance. `None` if this one never ran: the next instance then receives the same state.
-        handed: Option<Bytes>,
+        #[serde(rename = "handed")]
+        handover_state: Option<Bytes>,
     },
     /// A boot of a node is no longer a member. Its names become free, and its children wait for another node. Temporary
     /// children are released.
@@ -259,7 +260,7 @@ impl Directory {
                         spec: Arc::clone(spec),
                         status: ChildStatus::Waiting,
                         restarts: 0,
-                        handed: Bytes::new(),
+                        handover_state: Bytes::new(),
                     };
                     let value = value.clone();
                     let owner = Owner::Child(Box::new(child));
@@ -279,8 +280,8 @@ impl Directory {
             }
             Change::Started { name, claim_number: number, actor } => self.apply_started(name, *number, *actor),
             Change::Stopping { name, claim_number: number, moves } => self.apply_stopping(name, *number, *moves),
-            Change::Unassigned { name, claim_number: number, reason, handed } => {
-                self.apply_unassigned(name, *number, reason, handed.as_ref())
+            Change::Unassigned { name, claim_number: number, reason, handover_state } => {
+                self.apply_unassigned(name, *number, reason, handover_state.as_ref())
             }
             Change::NodeRemoved { node } => self.apply_node_removed(node),
             Change::Clock { at } => {
@@ -402,7 +403,7 @@ impl Directory {
         name: &Name,
         claim_number: FencingToken,
         reason: &Reason,
-        handed: Option<&Bytes>,
+        handover_state: Option<&Bytes>,
     ) -> Vec<DirectoryEvent> {
         let Some(child) = self.child(name, claim_number).filter(|child| child.status != ChildStatus::Waiting)
         else {
@@ -417,8 +418,8 @@ impl Directory {
         self.update_child(name, |_, child| {
             child.status = ChildStatus::Waiting;
             child.restarts = child.restarts.saturating_add(1);
-            if let Some(handed) = handed {
-                child.handed = handed.clone();
+            if let Some(handover_state) = handover_state {
+                child.handover_state = handover_state.clone();
             }
         });
 

@@ -29,7 +29,7 @@ async fn a_mebibyte_outlasts_a_deploy_but_no_restart() {
     // The claim is what every node receives.
     let node = cluster.node(0);
     let claim = node.runtime().names().table().claim(&tumen::names::Name::new("2").unwrap()).unwrap();
-    assert_eq!(claim.child().unwrap().handed.len(), 0);
+    assert_eq!(claim.child().unwrap().handover_state.len(), 0);
 
     node.admin().restart_actor(ActorId::child("2")).await.unwrap();
     sleep(2 * SECOND).await;

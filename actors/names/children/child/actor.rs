@@ -190,7 +190,7 @@ impl ChildActor {
     async fn begin(&self, start_info: ChildStartInfo) -> Result<ChildState, Crash> {
         let label = child_label(&self.name);
         // Until a start has consumed the handover data, the data is still valid for the next instance.
-        self.control.outcome.lock().handed = start_info.handed.clone();
+        self.control.outcome.lock().handover_state = start_info.handover_state.clone();
         let inbox = self.inbox.clone();
         let mut alarm = Alarm::with(move || {
             inbox.send(ChildMsg::Alarm);
@@ -346,13 +346,13 @@ impl ChildActor {
             self.control.fence.get_or_init(|| fence);
 
             let fetched = Box::pin(self.handovers.fetch(supervised.actor(), &self.name)).await;
-            let handed = fetched.unwrap_or_else(|| start_info.handed.clone());
-            (self.factory)(ChildStartInfo { fence, handed, ..start_info }).await
+            let handover_state = fetched.unwrap_or_else(|| start_info.handover_state.clone());
+            (self.factory)(ChildStartInfo { fence, handover_state, ..start_info }).await
         };
         let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
         let reason = match supervised.run(HandlerKind::Start, made).await {
             Ok(Ok(host)) => {
-                self.control.outcome.lock().handed = Bytes::new();
+                self.control.outcome.lock().handover_state = Bytes::new();
                 supervised.actor_tracker().own_starts().handle_started(&self.kind, &self.name);
                 self.tasks.handle_owner_started();
                 Box::pin(self.handovers.handle_started(&self.name)).await;
@@ -480,11 +480,11 @@ impl ChildActor {
         // A successor must not continue with memory from before a restore.
         if moves && !self.lease_guard.restore_pause().blocks_calls() {
             match supervised.run(HandlerKind::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
-                Ok(Some(handed)) => {
+                Ok(Some(handover_state)) => {
                     let within = self.control.stop_limit();
                     let logged =
-                        Box::pin(self.handovers.send(supervised.actor(), &self.name, handed, within)).await;
-                    self.control.outcome.lock().handed = logged;
+                        Box::pin(self.handovers.send(supervised.actor(), &self.name, handover_state, within)).await;
+                    self.control.outcome.lock().handover_state = logged;
                 }
                 Ok(None) | Err(Interrupted::Failed(_)) => {}
                 Err(_) => return,

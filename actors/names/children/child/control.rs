@@ -48,7 +48,7 @@ pub(crate) struct InstanceOutcome {
     /// Reason why it did not start.
     pub(crate) start_error: Option<ChildStartError>,
     /// Data for the next instance.
-    pub(crate) handed: Bytes,
+    pub(crate) handover_state: Bytes,
     /// True if an operator has restarted the instance.
     pub(crate) is_restarted: bool,
     /// True if the failure only passes on a rejection by tumen.

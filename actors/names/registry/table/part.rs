@@ -191,7 +191,7 @@ impl ShardState {
 }
 
 fn len_of(name: &Name, value: &[u8], child: Option<&Child>) -> usize {
-    let child = child.map_or(0, |child| OVERHEAD + child.spec.args.len() + child.handed.len());
+    let child = child.map_or(0, |child| OVERHEAD + child.spec.args.len() + child.handover_state.len());
     OVERHEAD + name.as_bytes().len() + value.len() + child
 }
 

@@ -72,7 +72,7 @@ pub fn children() -> ChildKinds {
             }
             RUNNING.fetch_add(1, Ordering::SeqCst);
             let count =
-                std::str::from_utf8(&info.handed).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+                std::str::from_utf8(&info.handover_state).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
             Ok(Box::new(CountingChild { info, count, exit: None }) as Box<dyn ChildHost>)
         })
     };

@@ -32,21 +32,21 @@ impl StartCommands {
             NodeReport::NotStarted { name, claim_number, reason } => {
                 self.handle_end(now, directory, from, name, claim_number, End::NotStarted(reason))
             }
-            NodeReport::Ended { name, claim_number, exit, handed } => self.handle_end(
+            NodeReport::Ended { name, claim_number, exit, handover_state } => self.handle_end(
                 now,
                 directory,
                 from,
                 name,
                 claim_number,
-                End::Exited { exit, handed, is_runtime_rejection: false },
+                End::Exited { exit, handover_state, is_runtime_rejection: false },
             ),
-            NodeReport::Refused { name, claim_number, reason, handed } => {
+            NodeReport::Refused { name, claim_number, reason, handover_state } => {
                 let end =
-                    End::Exited { exit: Some(Exit::Failed(reason)), handed: Some(handed), is_runtime_rejection: true };
+                    End::Exited { exit: Some(Exit::Failed(reason)), handover_state: Some(handover_state), is_runtime_rejection: true };
                 self.handle_end(now, directory, from, name, claim_number, end)
             }
-            NodeReport::Restarted { name, claim_number, handed } => {
-                self.handle_end(now, directory, from, name, claim_number, End::Restarted { handed })
+            NodeReport::Restarted { name, claim_number, handover_state } => {
+                self.handle_end(now, directory, from, name, claim_number, End::Restarted { handover_state })
             }
             NodeReport::Pauses { kind, first, longest } => {
                 self.policies.insert(kind, Supervision::new().pauses(first, longest));
@@ -134,7 +134,7 @@ impl StartCommands {
             return Vec::new();
         }
 
-        let handed = end.state_for_successor(child);
+        let handover_state = end.state_for_successor(child);
         let is_start = matches!(end, End::NotStarted(_));
         let is_runtime_rejection = matches!(
             end,
@@ -146,7 +146,7 @@ impl StartCommands {
         };
         let released = |reason| Change::Released { name: name.clone(), claim_number, reason };
         let unassigned =
-            |reason| Change::Unassigned { name: name.clone(), claim_number, reason, handed: handed.clone() };
+            |reason| Change::Unassigned { name: name.clone(), claim_number, reason, handover_state: handover_state.clone() };
 
         let is_first = self.is_first_start(&name, child);
         let change = match (&child.status, end) {
@@ -182,7 +182,7 @@ impl StartCommands {
                         released(Reason::Crashed(cause))
                     }
                     Some(Phase::Failing(cause)) => {
-                        self.change_after_failure(now, child, &name, failure(cause), handed)
+                        self.change_after_failure(now, child, &name, failure(cause), handover_state)
                     }
                     Some(Phase::Held) if child.spec.restart == Restart::Temporary => released(Reason::Normal),
                     // The failure of a sibling doesn't count against this child's limit.
@@ -194,7 +194,7 @@ impl StartCommands {
                 }
             }
             (_, End::NotStarted(cause)) => {
-                self.change_after_failure(now, child, &name, failure(cause.to_string()), handed)
+                self.change_after_failure(now, child, &name, failure(cause.to_string()), handover_state)
             }
             (_, End::Restarted { .. }) => unassigned(Blameless::Restarted.into()),
             (_, End::Exited { exit, .. }) => {
@@ -208,7 +208,7 @@ impl StartCommands {
                             child,
                             &name,
                             failure(exit.to_string()),
-                            handed.clone(),
+                            handover_state.clone(),
                         ) {
                             // The restart has a backoff and counts as after a crash, but monitors see no crash.
                             Change::Unassigned { .. } if exit == Exit::Normal => unassigned(Reason::Normal),
@@ -228,8 +228,8 @@ impl StartCommands {
 /// How an instance exited.
 enum End {
     NotStarted(ChildStartError),
-    Exited { exit: Option<Exit>, handed: Option<Bytes>, is_runtime_rejection: bool },
-    Restarted { handed: Bytes },
+    Exited { exit: Option<Exit>, handover_state: Option<Bytes>, is_runtime_rejection: bool },
+    Restarted { handover_state: Bytes },
 }
 
 impl End {
@@ -246,8 +246,8 @@ impl End {
         match self {
             Self::NotStarted(_) => None,
             Self::Exited { exit: None, .. } if child.status.holder().is_none() => None,
-            Self::Exited { handed, .. } => Some(handed.clone().unwrap_or_default()),
-            Self::Restarted { handed } => Some(handed.clone()),
+            Self::Exited { handover_state, .. } => Some(handover_state.clone().unwrap_or_default()),
+            Self::Restarted { handover_state } => Some(handover_state.clone()),
         }
     }
 }

@@ -126,7 +126,7 @@ impl StartCommands {
         let (next, _) = self.pick_with_fallback(directory, name);
         let is_untried = next.is_some_and(|next| self.histories[name].avoided_nodes().all(|it| *it != next));
         if is_untried && now.since(since) < FIRST_START_RETRIES_FOR {
-            Change::Unassigned { name: name.clone(), claim_number, reason, handed: None }
+            Change::Unassigned { name: name.clone(), claim_number, reason, handover_state: None }
         } else {
             Change::Released { name: name.clone(), claim_number, reason }
         }
@@ -140,7 +140,7 @@ impl StartCommands {
         child: &Child,
         name: &Name,
         failure: Failure,
-        handed: Option<Bytes>,
+        handover_state: Option<Bytes>,
     ) -> Change {
         let Failure { number: claim_number, node, why: reason, .. } = failure.clone();
         let limit = if failure.is_runtime_rejection || (failure.is_start && self.could_have_stayed(name)) {
@@ -161,7 +161,7 @@ impl StartCommands {
         jitter.write_u64(stable_hash(name.as_bytes()));
         jitter.write_u64(claim_number.0);
         history.paused_until = Some(now + policy.pause(history.consecutive(), jitter.finish()));
-        Change::Unassigned { name: name.clone(), claim_number, reason: Reason::Crashed(reason), handed }
+        Change::Unassigned { name: name.clone(), claim_number, reason: Reason::Crashed(reason), handover_state }
     }
 
     /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not

@@ -177,7 +177,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
         if next.awaits_upgrade && directory.tree_record(name).is_some() {
             // The older member would delete the state of children without an owner. So the shard keeps its name, but can't run.
             if let Some(parked) = parked(&child.spec)
-                && has_capacity(child.handed.len())
+                && has_capacity(child.handover_state.len())
             {
                 steps.push(Step::Replace(name.clone(), Arc::new(parked)));
             }
@@ -185,7 +185,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
             let released =
                 Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Normal };
             steps.push(Step::Log(released));
-        } else if next.bars(*index, &child.spec) && has_capacity(child.handed.len()) {
+        } else if next.bars(*index, &child.spec) && has_capacity(child.handover_state.len()) {
             steps.push(Step::Replace(name.clone(), Arc::clone(&next.spec)));
         }
     }

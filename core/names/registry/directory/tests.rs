@@ -163,8 +163,8 @@ fn changes() -> impl Strategy<Value = Change> {
             claim_number: number,
             moves
         }),
-        (which(), number(), proptest::option::of(value())).prop_map(|(name, number, handed)| {
-            Change::Unassigned { name, claim_number: number, reason: Reason::Moved, handed }
+        (which(), number(), proptest::option::of(value())).prop_map(|(name, number, handover_state)| {
+            Change::Unassigned { name, claim_number: number, reason: Reason::Moved, handover_state }
         }),
         on().prop_map(|node| Change::NodeRemoved { node }),
         (0..9_u64).prop_map(|at| Change::Clock { at: UnixMillis(at) }),

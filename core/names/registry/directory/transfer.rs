@@ -164,7 +164,7 @@ fn running_child(
         spec: Arc::clone(spec),
         status: ChildStatus::Running { holder: holder.clone() },
         restarts: previous.map_or(0, |previous| previous.restarts),
-        handed: previous.map_or_else(Default::default, |previous| previous.handed.clone()),
+        handover_state: previous.map_or_else(Default::default, |previous| previous.handover_state.clone()),
     }
 }
 

@@ -190,16 +190,16 @@ impl Directory {
         let released = Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Moved };
         let added =
             Change::ChildAdded { name: name.clone(), spec: Arc::clone(spec), value: claim.value.clone() };
-        let [assigned, ended] = self.as_restart(name, from, Some(child.handed.clone()));
+        let [assigned, ended] = self.as_restart(name, from, Some(child.handover_state.clone()));
         Some([released, added, assigned, ended])
     }
 
     /// Returns the changes that follow a `ChildAdded` with the next number, so that the child's first start is a restart.
-    fn as_restart(&self, name: &Name, from: &NodeBoot, handed: Option<Bytes>) -> [Change; 2] {
+    fn as_restart(&self, name: &Name, from: &NodeBoot, handover_state: Option<Bytes>) -> [Change; 2] {
         let number = |nth| FencingToken(self.last_number.0 + nth);
         [
             Change::Assigned { name: name.clone(), claim_number: number(1), node: from.clone() },
-            Change::Unassigned { name: name.clone(), claim_number: number(2), reason: Reason::Moved, handed },
+            Change::Unassigned { name: name.clone(), claim_number: number(2), reason: Reason::Moved, handover_state },
         ]
     }
 
