@@ -61,7 +61,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tumen_core::cluster::consensus::control::Founding;
+use tumen_core::cluster::consensus::control::BootstrapRecord;
 use tumen_core::cluster::consensus::election::{Action, Election};
 use tumen_core::ids::StoreId;
 use tumen_core::time::MonotonicTime;
@@ -91,8 +91,8 @@ const CLAIM_MAX: Duration = Duration::from_secs(10);
 
 /// Returns the bootstrap record that this store's voter committed in an earlier boot, if any. A read error yields
 /// `None`; consensus reports the error when it starts on the store.
-pub fn stored_founding(store: &Store) -> Option<Founding> {
-    RaftLog::founding(store).ok().flatten()
+pub fn stored_bootstrap(store: &Store) -> Option<BootstrapRecord> {
+    RaftLog::bootstrap(store).ok().flatten()
 }
 
 /// Returns true if this store's voter took part in consensus in an earlier boot.

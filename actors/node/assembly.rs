@@ -74,7 +74,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
 fn open_store(settings: &Settings, has_arbiter: bool) -> Result<Store, StartError> {
     // A node that starts together with others can recover damaged votes from them. A node that bootstraps a cluster
     // alone cannot.
-    let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1 || has_arbiter;
+    let expects_other_nodes = !settings.may_bootstrap || settings.bootstrap_expect > 1 || has_arbiter;
     let if_damaged =
         if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };
 

@@ -444,7 +444,7 @@ impl Runtime {
     /// waiting.
     pub fn found_without_missing(&self) -> bool {
         let waited_for_arbiter =
-            self.parts.arbitration.as_ref().is_some_and(|it| arbitration::order_founding(&self.parts, it));
+            self.parts.arbitration.as_ref().is_some_and(|it| arbitration::order_bootstrap(&self.parts, it));
         self.parts.admission.ignore_missing_members() || waited_for_arbiter
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::consensus::control::Founding;
+use crate::cluster::consensus::control::BootstrapRecord;
 use crate::cluster::consensus::lease::SnapshotId;
 use crate::cluster::deploys::format::{SwitchStage, older_members};
 use crate::cluster::feature::Feature;
@@ -82,10 +82,10 @@ impl FormatSwitch {
     }
 
     /// Completes the members of a cluster's first snapshot.
-    pub(crate) fn record_first(&self, founding: &Founding, members: &mut Vec<Member>) {
+    pub(crate) fn record_first(&self, bootstrap: &BootstrapRecord, members: &mut Vec<Member>) {
         let wants_tables =
             |member: &Member| member.info.has(Feature::Tables) && !member.info.shows(Mark::FoundsOldFormat);
-        let stage = if founding.generation != Generation::ZERO {
+        let stage = if bootstrap.generation != Generation::ZERO {
             self.former
         } else if members.iter().all(wants_tables) {
             SwitchStage::Done

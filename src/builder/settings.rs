@@ -157,7 +157,7 @@ pub(super) fn settings(
         groups: groups(config, founds, replicated),
         seeds: config.join.iter().map(Value::show).collect(),
         discover,
-        may_found: founds,
+        may_bootstrap: founds,
         arbiter: arbiter.map(|store| ArbiterSettings {
             store,
             window: config.arbiter_window,

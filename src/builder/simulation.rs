@@ -42,7 +42,7 @@ impl Simulation {
             let data_dir = None;
             let state_dir = None;
             let discover = None;
-            let may_found = true;
+            let may_bootstrap = true;
             // A single founder then listens first. Otherwise each node that is added to it could found a cluster of its own.
             let is_findable = !seeds.is_empty();
             let bootstrap_expect = founders;
@@ -54,7 +54,7 @@ impl Simulation {
                 state_dir,
                 runtime_dir: None,
                 discover,
-                may_found,
+                may_bootstrap,
                 is_findable,
                 bootstrap_expect,
                 ..settings

@@ -129,7 +129,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         )
         .route("/cluster/format", get(upgrade::format))
         .route("/cluster/upgrade", post(upgrade::upgrade))
-        .route("/cluster/found", post(bootstrap::found_cluster))
+        .route("/cluster/found", post(bootstrap::bootstrap_cluster))
         .route("/cluster/rejoin", post(bootstrap::rejoin_cluster))
         .route("/config", get(cluster_config::get_all))
         .route("/config/", get(cluster_config::list))

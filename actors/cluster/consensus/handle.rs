@@ -8,7 +8,7 @@ use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use ractor::ActorRef;
 use tokio::sync::{broadcast, oneshot};
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::consensus::control::{Command, Founding, CommandOutcome};
+use tumen_core::cluster::consensus::control::{Command, BootstrapRecord, CommandOutcome};
 use tumen_core::cluster::consensus::slow_disks::Allowance;
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -81,7 +81,7 @@ impl Handle {
 
     /// Returns the id of these voters' cluster, once it is bootstrapped.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.state().borrow().state.founding.as_ref().map(|founding| founding.id)
+        self.state().borrow().state.bootstrap.as_ref().map(|bootstrap| bootstrap.id)
     }
 
     /// Subscribes to the control state, as this node has applied it.
@@ -125,9 +125,9 @@ impl Handle {
     /// The other nodes must be reachable, and their number must be even, so that the number of voters is odd. Returns
     /// [`CommandOutcome::Founded`], or [`CommandOutcome::AlreadyFounded`]. The same holds for a call after a restart in the middle of
     /// the bootstrap.
-    pub async fn found_cluster(
+    pub async fn bootstrap_cluster(
         &self,
-        founding: Founding,
+        bootstrap: BootstrapRecord,
         inherited: &Configuration,
         others: &Voters,
         deadline: MonotonicTime,
@@ -163,7 +163,7 @@ impl Handle {
                 refused => return Ok(refused),
             }
         }
-        self.commit(Command::FoundCluster(founding), deadline).await
+        self.commit(Command::FoundCluster(bootstrap), deadline).await
     }
 
     /// Returns how long a majority of the voters has recently taken to respond, if this node has sent them requests.

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, broadcast};
-use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, CommandOutcome};
+use tumen_core::cluster::consensus::control::{Command, ControlState, BootstrapRecord, CommandOutcome};
 use tumen_core::cluster::placement::snapshot::Snapshot as ClusterSnapshot;
 use tumen_core::ids::{StoreId, NodeName, Term};
 
@@ -82,16 +82,16 @@ impl RaftLog {
     }
 
     /// Returns the bootstrap record that this store's voter committed in an earlier boot, if any.
-    pub(crate) fn founding(store: &Store) -> Result<Option<Founding>, StorageError> {
+    pub(crate) fn bootstrap(store: &Store) -> Result<Option<BootstrapRecord>, StorageError> {
         if let Some(stored) = read_snapshot(store)? {
-            let ControlState { founding, snapshot, .. } = decode(&stored.data).map_err(machine_read_error)?;
+            let ControlState { bootstrap, snapshot, .. } = decode(&stored.data).map_err(machine_read_error)?;
             let generation = snapshot.map(|snapshot| snapshot.generation);
-            return Ok(founding.map(|it| Founding { generation: generation.unwrap_or(it.generation), ..it }));
+            return Ok(bootstrap.map(|it| BootstrapRecord { generation: generation.unwrap_or(it.generation), ..it }));
         }
         // Without a snapshot, the whole log still exists, and it begins with the bootstrap record.
         let first = LogReader { store: store.clone() }.entries(keys(&(..)), ENTRIES_SIZE_MAX)?;
         Ok(first.iter().filter_map(command_of).find_map(|command| match command {
-            Command::FoundCluster(founding) => Some(founding.clone()),
+            Command::FoundCluster(bootstrap) => Some(bootstrap.clone()),
             _ => None,
         }))
     }

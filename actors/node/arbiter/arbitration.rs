@@ -64,14 +64,14 @@ use std::time::Duration;
 
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::{self, ADDRESSES_MAX, Action, LocalFacts, Obstacle, Record, Role};
-use tumen_core::cluster::membership::bootstrap::FoundingAction;
+use tumen_core::cluster::membership::bootstrap::BootstrapAction;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
 pub(crate) use self::keeping::store_last_copy;
 pub(crate) use self::peers::{admits, ignores};
 pub(crate) use self::sharing::{accepts_snapshot, handle_peer_up, may_ask_for_lease};
-pub(crate) use self::takeover::{claim_for_operator, order_founding, release};
+pub(crate) use self::takeover::{claim_for_operator, order_bootstrap, release};
 use super::record::{Arbitration, Failure, Store};
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::node::parts::NodeParts;
@@ -103,7 +103,7 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
             () = arbitration.round_wanted.notified() => arbitration.failure().is_none(),
             () = ticks.tick() => false,
         };
-        check_founding(&parts, &arbitration);
+        check_bootstrap(&parts, &arbitration);
         let local = collect_facts(&parts, &arbitration);
         if !is_urgent && read_at.is_some_and(|at| local.now.since(at) < pause(&parts, &arbitration, &local)) {
             continue;
@@ -127,17 +127,17 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
 
 /// Checks whether this node may bootstrap a cluster. Unless the record is binding, the usual rules for bootstrapping
 /// apply too.
-fn check_founding(parts: &NodeParts, arbitration: &Arbitration) {
+fn check_bootstrap(parts: &NodeParts, arbitration: &Arbitration) {
     let Some(founder) = &parts.admission.founder else { return };
     let is_binding = arbitration.state.lock().watch.known().is_some_and(|it| it.is_binding);
-    let mut may_found = false;
+    let mut may_bootstrap = false;
     if is_binding || parts.raft.knows_its_cluster() {
         founder.handle_cluster_found();
     } else {
-        may_found = parts.admission.check_founding(founder, &parts.members, &parts.transport)
-            == FoundingAction::FoundCluster;
+        may_bootstrap = parts.admission.check_bootstrap(founder, &parts.members, &parts.transport)
+            == BootstrapAction::FoundCluster;
     }
-    arbitration.state.lock().may_found = may_found;
+    arbitration.state.lock().may_bootstrap = may_bootstrap;
 }
 
 /// Returns the time between the last read and the next one.
@@ -256,12 +256,12 @@ fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
         has_outsiders,
         may_bind: now.since(state.outsiders_at) >= bind_after,
         has_data: info.shows(Mark::Replicates) || snapshot.is_some_and(|it| it.users().spec.replicated),
-        may_lose_data: arbitration.may_lose_data || state.is_ordered_to_found,
+        may_lose_data: arbitration.may_lose_data || state.is_ordered_to_bootstrap,
         addresses: snapshot.map_or_else(|| vec![info.address.clone()], addresses),
         cookies: arbitration.cookies.digests(),
         awaits_consent: own_permit_end < state.wanted_permit_end,
         keeps_copy: arbitration.keeps_copy(),
-        may_ignore_cookie: state.is_ordered_to_found,
+        may_ignore_cookie: state.is_ordered_to_bootstrap,
         has_newcomer: state.peer_up_at.is_some_and(|at| now.since(at) < arbitration.window / 5),
     }
 }
@@ -269,7 +269,7 @@ fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
 fn find_role(parts: &NodeParts, arbitration: &Arbitration, snapshot: Option<&Snapshot>) -> Role {
     let Some(lineage) = recovering::lineage(parts) else {
         let reaches_member = parts.identity.is_connected_to_members();
-        return Role::Empty { may_found: arbitration.state.lock().may_found, reaches_member };
+        return Role::Empty { may_bootstrap: arbitration.state.lock().may_bootstrap, reaches_member };
     };
 
     let leadership = parts.raft.consensus().leadership().borrow().clone();

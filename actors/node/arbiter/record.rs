@@ -48,9 +48,9 @@ pub(crate) struct State {
     /// The last time at which there may have been an *outsider*: a node without the arbiter.
     pub(crate) outsiders_at: MonotonicTime,
     /// True if the node would bootstrap a cluster if it had no arbiter.
-    pub(crate) may_found: bool,
+    pub(crate) may_bootstrap: bool,
     /// True if an operator allows this node to abandon the current record's data.
-    pub(crate) is_ordered_to_found: bool,
+    pub(crate) is_ordered_to_bootstrap: bool,
     /// True while the record lets this node, as the leader, admit outsiders.
     pub(crate) admits_outsiders: bool,
     /// The last time at which a session opened.
@@ -84,8 +84,8 @@ impl Arbitration {
             obstacle: None,
             went_back_at: None,
             outsiders_at: settings.clock.now(),
-            may_found: false,
-            is_ordered_to_found: false,
+            may_bootstrap: false,
+            is_ordered_to_bootstrap: false,
             admits_outsiders: false,
             peer_up_at: None,
             own_history: Descent::default(),
@@ -115,7 +115,7 @@ impl Arbitration {
         let record = outcome.inspect_err(|_| state.watch.handle_failure())?;
 
         let was_back = state.watch.has_gone_back();
-        state.is_ordered_to_found &= state.watch.known() == record.as_ref();
+        state.is_ordered_to_bootstrap &= state.watch.known() == record.as_ref();
         state.watch.handle_read(now, record);
         tumen_core::check!(state.watch);
         if state.watch.has_gone_back() && !was_back {

@@ -184,6 +184,6 @@ fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, previous: Vec<KnownMember>) 
     if let Some(arbitration) = &parts.arbitration {
         arbitration::start(parts, arbitration);
     } else if parts.admission.founder.is_some() {
-        parts.lifecycle.spawn_until_stopping(bootstrap::found_cluster(Arc::clone(parts)));
+        parts.lifecycle.spawn_until_stopping(bootstrap::bootstrap_cluster(Arc::clone(parts)));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
-use tumen_core::cluster::membership::bootstrap::{self, FoundingDecision};
+use tumen_core::cluster::membership::bootstrap::{self, BootstrapDecision};
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::replication;
@@ -132,7 +132,7 @@ fn replication_config(settings: &Settings, budget: MemoryBudget) -> replication:
 /// Creates the part that bootstraps a cluster, if this node may do so. `previous` lists the members that the node last
 /// knew.
 pub(super) fn founder(settings: &Settings, was_interrupted: bool, previous: &[KnownMember]) -> Option<Founder> {
-    if !settings.may_found {
+    if !settings.may_bootstrap {
         return None;
     }
     let config = bootstrap::Config {
@@ -140,7 +140,7 @@ pub(super) fn founder(settings: &Settings, was_interrupted: bool, previous: &[Kn
         is_findable: settings.is_findable,
         waits_for_members: !settings.consistency.is_available(),
     };
-    let logic = FoundingDecision::new(settings.name.clone(), config, previous.to_vec());
+    let logic = BootstrapDecision::new(settings.name.clone(), config, previous.to_vec());
     Some(Founder::new(
         settings.cluster.clone(),
         settings.groups.clone(),

@@ -365,14 +365,14 @@ impl ClusterConfig {
     /// Handles a change of Raft's state. This node applies the configuration, acknowledges reported writes, and announces
     /// the changes if it leads.
     pub(crate) fn apply(&self, state: &ControlState) {
-        let Some(founding) = &state.founding else { return };
+        let Some(bootstrap) = &state.bootstrap else { return };
         let configuration = &state.configuration;
-        self.store.replace_if_newer(founding.id, configuration);
+        self.store.replace_if_newer(bootstrap.id, configuration);
         self.ack_applied_writes(configuration);
         let mut announced = self.lock_announced_version();
-        let is_new = |announced| announced < configuration.version() || !self.is_up_to_date(founding.id);
+        let is_new = |announced| announced < configuration.version() || !self.is_up_to_date(bootstrap.id);
         if announced.is_some_and(is_new) {
-            self.announce(founding.id, configuration, &mut announced);
+            self.announce(bootstrap.id, configuration, &mut announced);
         }
     }
 
@@ -382,10 +382,10 @@ impl ClusterConfig {
         let state = Arc::clone(&self.raft.consensus().state().borrow().state);
         let configuration = &state.configuration;
         let mut announced = self.lock_announced_version();
-        match &state.founding {
-            Some(founding) => {
-                self.store.replace_if_newer(founding.id, configuration);
-                self.announce(founding.id, configuration, &mut announced);
+        match &state.bootstrap {
+            Some(bootstrap) => {
+                self.store.replace_if_newer(bootstrap.id, configuration);
+                self.announce(bootstrap.id, configuration, &mut announced);
             }
             // The first node leads before its cluster is bootstrapped. It announces the configuration afterwards.
             None => *announced = Some(configuration.version()),

@@ -86,7 +86,7 @@ pub struct Settings {
     /// Discovers more seeds, for example if only HTTP addresses are known.
     pub discover: Option<SeedDiscovery>,
     /// True if this node may bootstrap a cluster. Never true for a node that has seeds or discovers them.
-    pub may_found: bool,
+    pub may_bootstrap: bool,
     /// Decides which node continues after the loss of a majority.
     pub arbiter: Option<ArbiterSettings>,
     /// Priority during a network partition: consistency or availability.

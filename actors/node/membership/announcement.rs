@@ -18,7 +18,7 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
     let entities = crate::entities::kinds_in(kinds).all;
     let marks = [
         (Mark::InMemory, settings.storage().is_none()),
-        (Mark::Founds, settings.may_found),
+        (Mark::Founds, settings.may_bootstrap),
         (Mark::Caller, settings.is_caller),
         (Mark::Arbiter, serves && settings.arbiter.is_some()),
         (Mark::KeepsCopy, arbitration.is_some_and(Arbitration::keeps_copy)),

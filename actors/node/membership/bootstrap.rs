@@ -27,7 +27,7 @@ use tumen_core::UnixMillis;
 use tumen_core::cluster::backup::restore::Restore;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::consensus::control;
-use tumen_core::cluster::membership::bootstrap::{CHECK_INTERVAL_MS, FoundingAction};
+use tumen_core::cluster::membership::bootstrap::{CHECK_INTERVAL_MS, BootstrapAction};
 use tumen_core::cluster::membership::greeting::{ClusterSummary, Greeting, MeetingOutcome};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Generation, Kind, NodeBoot, PartitionId, Version};
@@ -50,7 +50,7 @@ use crate::store::Store;
 const CHECK_EVERY: Duration = Duration::from_millis(CHECK_INTERVAL_MS);
 
 /// Timeout for bootstrapping a cluster.
-const FOUNDING_WITHIN: Duration = Duration::from_secs(10);
+const BOOTSTRAP_WITHIN: Duration = Duration::from_secs(10);
 
 /// A node that has dropped its cluster bootstraps another one if it meets no member of any cluster for this long.
 const REFOUND_AFTER: Duration = Duration::from_secs(5);
@@ -60,12 +60,12 @@ const ADMITTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the cluster whose data is on this node's disk.
 pub(crate) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option<ClusterSummary> {
-    let founding = consensus::stored_founding(store);
-    let id = founding.as_ref().map(|founding| founding.id).or(replicas.cluster())?;
+    let bootstrap = consensus::stored_bootstrap(store);
+    let id = bootstrap.as_ref().map(|bootstrap| bootstrap.id).or(replicas.cluster())?;
     Some(ClusterSummary {
         id,
-        founded_at: founding.as_ref().map_or(UnixMillis(0), |founding| founding.founded_at),
-        generation: founding.as_ref().map_or(Generation::ZERO, |founding| founding.generation),
+        founded_at: bootstrap.as_ref().map_or(UnixMillis(0), |bootstrap| bootstrap.founded_at),
+        generation: bootstrap.as_ref().map_or(Generation::ZERO, |bootstrap| bootstrap.generation),
         version: Version::ZERO,
         members: 1,
         stranded: false,
@@ -76,7 +76,7 @@ pub(crate) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option
 
 /// Bootstraps a cluster once no living node can know this node. Returns early if the node finds an existing cluster
 /// first.
-pub(crate) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
+pub(crate) async fn bootstrap_cluster(parts: Arc<Opaque<NodeParts>>) {
     let Some(founder) = &parts.admission.founder else { return };
 
     let mut ticks = tokio::time::interval(CHECK_EVERY);
@@ -87,8 +87,8 @@ pub(crate) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
             founder.handle_cluster_found();
             return;
         }
-        if parts.admission.check_founding(founder, &parts.members, &parts.transport)
-            == FoundingAction::FoundCluster
+        if parts.admission.check_bootstrap(founder, &parts.members, &parts.transport)
+            == BootstrapAction::FoundCluster
         {
             break;
         }
@@ -113,19 +113,19 @@ pub(crate) async fn found(
         None => Configuration::default(),
     };
 
-    let founding = control::Founding {
+    let bootstrap = control::BootstrapRecord {
         id,
         name: founder.cluster.clone(),
         founded_at,
         generation: Generation::ZERO,
         groups: founder.groups.clone(),
     };
-    tracing::info!(cluster = %founding.name, id = %founding.id, "founding a cluster");
-    parts.identity.record_founded(founding.id, founding.founded_at);
+    tracing::info!(cluster = %bootstrap.name, id = %bootstrap.id, "founding a cluster");
+    parts.identity.record_bootstrapped(bootstrap.id, bootstrap.founded_at);
 
-    let deadline = parts.clock.now() + FOUNDING_WITHIN;
+    let deadline = parts.clock.now() + BOOTSTRAP_WITHIN;
     if let Err(error) =
-        parts.raft.consensus().found_cluster(founding, &configuration, &BTreeMap::new(), deadline).await
+        parts.raft.consensus().bootstrap_cluster(bootstrap, &configuration, &BTreeMap::new(), deadline).await
     {
         tracing::error!(%error, "cluster not bootstrapped");
     }
@@ -158,7 +158,7 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
             lifecycle.spawn(async move {
                 leave_cluster(&parts, ours.id).await;
                 if !parts.identity.each_side_serves() {
-                    let task = refound_cluster(Arc::clone(&parts));
+                    let task = bootstrap_again(Arc::clone(&parts));
                     parts.lifecycle.spawn_until_stopping(task);
                 }
             });
@@ -278,7 +278,7 @@ async fn transfer_states(parts: Arc<Opaque<NodeParts>>, states: Vec<(PartitionId
 }
 
 /// Bootstraps another cluster, if the cluster that this node has met disappears before admitting it.
-async fn refound_cluster(parts: Arc<Opaque<NodeParts>>) {
+async fn bootstrap_again(parts: Arc<Opaque<NodeParts>>) {
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     let mut alone_since = Instant::now();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -287,7 +287,7 @@ async fn refound_cluster(parts: Arc<Opaque<NodeParts>>) {
         if parts.identity.is_connected_to_members() {
             alone_since = Instant::now();
         } else if alone_since.elapsed() >= REFOUND_AFTER {
-            return found_cluster(parts).await;
+            return bootstrap_cluster(parts).await;
         }
     }
 }

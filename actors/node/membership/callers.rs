@@ -26,7 +26,7 @@ pub(crate) fn restrict(settings: Settings) -> Result<Settings, StartError> {
     }
     Ok(Settings {
         weight: 0,
-        may_found: false,
+        may_bootstrap: false,
         groups: Vec::new(),
         data_dir: None,
         simulated_disk: None,

@@ -80,7 +80,7 @@ pub(crate) struct ClusterIdentity {
     /// without data would consider this node free, and bootstrap another cluster.
     stored_cluster: Mutex<Option<ClusterSummary>>,
     /// The cluster that this boot has bootstrapped, for as long as the node is its only member.
-    founded_cluster: Mutex<Option<(ClusterId, UnixMillis)>>,
+    bootstrapped_cluster: Mutex<Option<(ClusterId, UnixMillis)>>,
     /// True if this node has served no client for a while and its side may continue on its own.
     stranded: AtomicBool,
     /// The side that this node is moving to, until a snapshot of that side lists it.
@@ -112,7 +112,7 @@ impl ClusterIdentity {
             switch_stage: KnownStage::default(),
             lease: KnownLease::new(lease),
             stored_cluster: Mutex::new(stored_cluster),
-            founded_cluster: Mutex::default(),
+            bootstrapped_cluster: Mutex::default(),
             stranded: AtomicBool::new(false),
             destination: Mutex::default(),
             peer_clusters: Mutex::default(),
@@ -126,18 +126,18 @@ impl ClusterIdentity {
     }
 
     /// Records that this node has bootstrapped a cluster.
-    pub(crate) fn record_founded(&self, id: ClusterId, at: UnixMillis) {
-        *self.lock_founded_cluster() = Some((id, at));
+    pub(crate) fn record_bootstrapped(&self, id: ClusterId, at: UnixMillis) {
+        *self.lock_bootstrapped_cluster() = Some((id, at));
     }
 
     /// Records that this node's cluster has another member.
     pub(crate) fn record_other_members(&self) {
-        *self.lock_founded_cluster() = None;
+        *self.lock_bootstrapped_cluster() = None;
     }
 
     /// Returns true if this boot has bootstrapped its cluster, and is its only member.
     pub(crate) fn is_lone_founder(&self) -> bool {
-        self.lock_founded_cluster().is_some()
+        self.lock_bootstrapped_cluster().is_some()
     }
 
     /// Begins to leave this node's cluster, unless a client relies on it. From then on, the node responds to no
@@ -154,8 +154,8 @@ impl ClusterIdentity {
         begun
     }
 
-    fn lock_founded_cluster(&self) -> MutexGuard<'_, Option<(ClusterId, UnixMillis)>> {
-        self.founded_cluster.lock()
+    fn lock_bootstrapped_cluster(&self) -> MutexGuard<'_, Option<(ClusterId, UnixMillis)>> {
+        self.bootstrapped_cluster.lock()
     }
 
     /// Records whether this node has served no client for a while, so that its side may continue on its own.
@@ -187,7 +187,7 @@ impl ClusterIdentity {
     /// Forgets the cluster that this node has bootstrapped, and the cluster whose data it found on its disk.
     pub(crate) fn forget_own_clusters(&self) {
         self.switch_stage.handle_left();
-        *self.lock_founded_cluster() = None;
+        *self.lock_bootstrapped_cluster() = None;
         *self.stored_cluster.lock() = None;
     }
 
@@ -200,7 +200,7 @@ impl ClusterIdentity {
             return Some(destination);
         }
 
-        let founded = *self.lock_founded_cluster();
+        let founded = *self.lock_bootstrapped_cluster();
         let snapshot = self.snapshots.newest();
         if founded.is_none() && !snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&self.info.id)) {
             return self.destination().or_else(|| self.stored_cluster());

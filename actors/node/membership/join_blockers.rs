@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
-use tumen_core::cluster::membership::bootstrap::{FoundingAction, FoundingDecision, Search};
+use tumen_core::cluster::membership::bootstrap::{BootstrapAction, BootstrapDecision, Search};
 use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::membership::member::NodeInfo;
@@ -66,13 +66,13 @@ pub(crate) struct Founder {
 }
 
 struct Inner {
-    logic: FoundingDecision,
+    logic: BootstrapDecision,
     /// Addresses without a listener, or with a node of another cluster.
     vacant_addresses: BTreeSet<String>,
     /// Addresses whose last dial showed that no other node of this cluster's name is there.
     vacant_seeds: BTreeSet<String>,
     /// The last verdict, for as long as this node doesn't bootstrap a cluster.
-    last_action: Option<FoundingAction>,
+    last_action: Option<BootstrapAction>,
 }
 
 impl Founder {
@@ -81,7 +81,7 @@ impl Founder {
         groups: Vec<(GroupId, GroupSpec)>,
         awaits_restore: bool,
         was_interrupted: bool,
-        logic: FoundingDecision,
+        logic: BootstrapDecision,
     ) -> Self {
         let inner = Inner {
             logic,
@@ -145,7 +145,7 @@ impl ClusterAdmission {
     }
 
     /// Returns why this node doesn't bootstrap a cluster yet, if it is allowed to.
-    pub(crate) fn founding_obstacle(&self) -> Option<String> {
+    pub(crate) fn bootstrap_obstacle(&self) -> Option<String> {
         let founder = self.founder.as_ref()?;
         let action = founder.inner.lock().last_action.clone()?;
         let http = self
@@ -155,7 +155,7 @@ impl ClusterAdmission {
             .as_ref()
             .map_or_else(String::new, |http| format!(" --http http://{http}"));
         match action {
-            FoundingAction::WaitForMembers(members) => {
+            BootstrapAction::WaitForMembers(members) => {
                 let names: Vec<String> = members.iter().map(ToString::to_string).collect();
                 Some(format!(
                     "members of this node's former cluster do not answer: {}. Start them, then this node rejoins. \
@@ -163,22 +163,22 @@ impl ClusterAdmission {
                     names.join(", ")
                 ))
             }
-            FoundingAction::WaitForSeeds(Search::Unfinished) => Some(
+            BootstrapAction::WaitForSeeds(Search::Unfinished) => Some(
                 "this node does not found a cluster until the discovery of its seeds has succeeded"
                     .to_owned(),
             ),
-            FoundingAction::WaitForSeeds(Search::Unanswered(seeds)) => Some(format!(
+            BootstrapAction::WaitForSeeds(Search::Unanswered(seeds)) => Some(format!(
                 "a cluster may run at seeds that have not accepted this node: {}. If none runs there, \
                  `tumen cluster found{http}` founds a new, empty cluster without them",
                 seeds.join(", ")
             )),
-            FoundingAction::Listen => Some(
+            BootstrapAction::Listen => Some(
                 "this node waits for members of an existing cluster before it founds a new one".to_owned(),
             ),
-            FoundingAction::WaitForNodes => {
+            BootstrapAction::WaitForNodes => {
                 Some("this node waits for other nodes to found a cluster with".to_owned())
             }
-            FoundingAction::FoundCluster | FoundingAction::Join => None,
+            BootstrapAction::FoundCluster | BootstrapAction::Join => None,
         }
     }
 
@@ -189,7 +189,7 @@ impl ClusterAdmission {
         let mut inner = founder.inner.lock();
         let waited = matches!(
             inner.last_action,
-            Some(FoundingAction::WaitForMembers(_) | FoundingAction::WaitForSeeds(_))
+            Some(BootstrapAction::WaitForMembers(_) | BootstrapAction::WaitForSeeds(_))
         );
         if waited {
             tracing::warn!(
@@ -202,12 +202,12 @@ impl ClusterAdmission {
     }
 
     /// Checks once whether this node may bootstrap a cluster.
-    pub(crate) fn check_founding(
+    pub(crate) fn check_bootstrap(
         &self,
         founder: &Founder,
         members: &Members,
         transport: &Transport,
-    ) -> FoundingAction {
+    ) -> BootstrapAction {
         let peers = members.sessions().up();
         // The transport reports to the founder, so it is not called under the founder's lock.
         let vacant = founder.inner.lock().vacant_seeds.clone();
@@ -227,7 +227,7 @@ impl ClusterAdmission {
         let action = inner.logic.check(&peers);
         let previous = inner.last_action.replace(action.clone());
         drop(inner);
-        if let FoundingAction::WaitForMembers(members) = &action
+        if let BootstrapAction::WaitForMembers(members) = &action
             && previous.as_ref() != Some(&action)
         {
             tracing::warn!(?members, "members of the previous cluster do not respond, waiting for them");

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::MonotonicTime;
-use tumen_core::cluster::consensus::control::Founding;
+use tumen_core::cluster::consensus::control::BootstrapRecord;
 use tumen_core::cluster::consensus::requests::ClusterRequest;
 use tumen_core::cluster::membership::greeting::{ClusterSummary, MeetingOutcome};
 use tumen_core::cluster::membership::member::NodeInfo;
@@ -38,7 +38,7 @@ const ANNOUNCE_AGAIN_CHECKS: u32 = 10;
 /// Interval at which a founder checks whether it has left its previous side.
 const CHECK_LEFT_EVERY: Duration = Duration::from_millis(1);
 /// Timeout for bootstrapping a cluster.
-const FOUNDING_WITHIN: Duration = Duration::from_secs(10);
+const BOOTSTRAP_WITHIN: Duration = Duration::from_secs(10);
 /// Time for which a partition must be lost before the loss is accepted: a member may be about to return.
 const ACCEPT_LOSS_AFTER: Duration = Duration::from_secs(2);
 /// Deadline for accepting a loss.
@@ -186,10 +186,10 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
 
     let PreviousSide { groups, configuration, .. } = parts.sides.previous();
     let name = parts.identity.cluster_name.clone();
-    let founding = Founding { id, name, founded_at, generation, groups };
-    let deadline = parts.clock.now() + FOUNDING_WITHIN;
+    let bootstrap = BootstrapRecord { id, name, founded_at, generation, groups };
+    let deadline = parts.clock.now() + BOOTSTRAP_WITHIN;
     if let Err(error) =
-        parts.raft.consensus().found_cluster(founding, &configuration, &BTreeMap::new(), deadline).await
+        parts.raft.consensus().bootstrap_cluster(bootstrap, &configuration, &BTreeMap::new(), deadline).await
     {
         tracing::warn!(%error, "cluster for this side not bootstrapped, retrying");
     }

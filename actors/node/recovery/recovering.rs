@@ -125,8 +125,8 @@ pub(crate) fn lineage(parts: &NodeParts) -> Option<Lineage> {
     let from_snapshot = parts.view.snapshots.newest().map(|snapshot| Lineage::from(&*snapshot));
     let founded = || {
         let applied = parts.raft.consensus().state().borrow().state.clone();
-        let founding = applied.founding.as_ref()?;
-        Some(Lineage { cluster: founding.id, generation: founding.generation })
+        let bootstrap = applied.bootstrap.as_ref()?;
+        Some(Lineage { cluster: bootstrap.id, generation: bootstrap.generation })
     };
     from_snapshot.or_else(founded).or_else(|| parts.runtime.replication.replicas().lineage())
 }
@@ -223,7 +223,7 @@ pub(crate) async fn survey_remains(
     let missing = snapshot.servers().map(|member| member.name().clone()).filter(is_missing).collect();
     let lineage = Lineage::from(&*snapshot);
     let knows_configuration =
-        stored.state.founding.is_some() || parts.configuration.of(snapshot.cluster).is_some();
+        stored.state.bootstrap.is_some() || parts.configuration.of(snapshot.cluster).is_some();
     let survey = Survey { lineage, plan: snapshot, missing, reachable, remains, better, knows_configuration };
     Ok((survey, held, stored))
 }

@@ -111,7 +111,7 @@ impl Runtime {
             let reason = || if is_new { "this node is not in a cluster yet".to_owned() } else { rejection() };
             // A node finds its cluster through the arbiter, so a failure there explains why it meets nobody.
             let obstacle = parts.arbitration.as_ref().and_then(|it| it.failure());
-            let obstacle = obstacle.or_else(|| parts.admission.founding_obstacle()).or_else(arbiter_obstacle);
+            let obstacle = obstacle.or_else(|| parts.admission.bootstrap_obstacle()).or_else(arbiter_obstacle);
             return Err(NotReady::NoPlan(obstacle.unwrap_or_else(reason)));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {

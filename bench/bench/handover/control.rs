@@ -152,7 +152,7 @@ pub(in crate::bench) async fn run_founder(
     while let Some(command) = commands.recv().await {
         match (command, &founded) {
             (BenchCommand::Fill { partitions, partition_bytes }, None) => {
-                let node = found_cluster(Size { partitions, partition_bytes }).await;
+                let node = bootstrap_cluster(Size { partitions, partition_bytes }).await;
                 write_result(&node.as_ref().map(Node::address).map_err(OrderError::failed))?;
                 founded = node.ok();
             }
@@ -207,7 +207,7 @@ async fn reply_to_pings(node: Node) {
 }
 
 /// Starts a single node and fills its partitions.
-async fn found_cluster(size: Size) -> Result<Node, OrderError> {
+async fn bootstrap_cluster(size: Size) -> Result<Node, OrderError> {
     let node = builder("founder", size.partitions).start().await?;
     node.ready().await?;
     let values_each = usize::try_from(size.partition_bytes / VALUE_LEN as u64).unwrap_or(usize::MAX).max(1);

@@ -35,7 +35,7 @@ pub enum Role {
     /// The node belongs to no cluster.
     Empty {
         /// True if the node would bootstrap a cluster if there were no arbiter.
-        may_found: bool,
+        may_bootstrap: bool,
         /// True if a connected node belongs to a cluster.
         reaches_member: bool,
     },
@@ -358,7 +358,7 @@ impl Watch {
         // Another holder's record proves nothing about the outsiders of this node's cluster.
         let has_unknown_outsiders =
             local.has_outsiders && local.role.lineage().is_some_and(|lineage| !self.is_held_by(lineage));
-        if has_unknown_outsiders || !(is_binding || matches!(local.role, Role::Empty { may_found: true, .. }))
+        if has_unknown_outsiders || !(is_binding || matches!(local.role, Role::Empty { may_bootstrap: true, .. }))
         {
             return Action::Wait(Obstacle::NotBinding);
         }

@@ -27,7 +27,8 @@ use crate::time::UnixMillis;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlState {
     /// Facts about the cluster's bootstrap. `None` if the cluster is not bootstrapped yet.
-    pub founding: Option<Founding>,
+    #[serde(rename = "founding")]
+    pub bootstrap: Option<BootstrapRecord>,
     /// The current snapshot. `None` if none was published yet.
     pub snapshot: Option<Arc<Snapshot>>,
     /// The cluster's own configuration.
@@ -36,7 +37,7 @@ pub struct ControlState {
 
 /// Facts that are fixed when a cluster is bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct BootstrapRecord {
     /// The cluster's random identity.
     pub id: ClusterId,
     /// The name that its nodes are configured with.
@@ -54,7 +55,7 @@ pub struct Founding {
 pub enum Command {
     /// Bootstrap the cluster. The outcome is [`CommandOutcome::Founded`], or [`CommandOutcome::AlreadyFounded`] with the existing
     /// cluster.
-    FoundCluster(Founding),
+    FoundCluster(BootstrapRecord),
     /// Publish the next snapshot, if the current version is still `based_on`. Answered by [`CommandOutcome::Published`]. With
     /// [`CommandOutcome::Conflict`] or [`CommandOutcome::Invalid`] nothing changed.
     Publish {
@@ -182,13 +183,13 @@ impl ControlState {
     /// Applies one committed command. Every voter calls this with the same commands in the same order.
     pub fn apply(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::FoundCluster(founding) => self.apply_founding(founding),
+            Command::FoundCluster(bootstrap) => self.apply_bootstrap(bootstrap),
             Command::Publish { based_on, outline } => self.apply_publish(*based_on, outline, None),
             Command::UpdateInSync(steps) => self.apply_in_sync_updates(steps),
             Command::AcceptLoss { based_on, outline, partition, survivors } => {
                 self.apply_publish(*based_on, outline, Some((*partition, survivors)))
             }
-            Command::Configure(_) if self.founding.is_none() => CommandOutcome::Invalid(Invalid::NotFounded),
+            Command::Configure(_) if self.bootstrap.is_none() => CommandOutcome::Invalid(Invalid::NotFounded),
             Command::Configure(write) => {
                 CommandOutcome::Configured(Arc::make_mut(&mut self.configuration).write(write))
             }
@@ -197,7 +198,7 @@ impl ControlState {
     }
 
     fn apply_inherit(&mut self, piece: &configuration::Inherited) -> CommandOutcome {
-        if let Some(existing) = &self.founding {
+        if let Some(existing) = &self.bootstrap {
             return CommandOutcome::AlreadyFounded { id: existing.id };
         }
         match Arc::make_mut(&mut self.configuration).inherit(piece) {
@@ -206,14 +207,14 @@ impl ControlState {
         }
     }
 
-    fn apply_founding(&mut self, founding: &Founding) -> CommandOutcome {
-        if let Some(existing) = &self.founding {
+    fn apply_bootstrap(&mut self, bootstrap: &BootstrapRecord) -> CommandOutcome {
+        if let Some(existing) = &self.bootstrap {
             return CommandOutcome::AlreadyFounded { id: existing.id };
         }
-        if let Err(err) = founding.validate() {
+        if let Err(err) = bootstrap.validate() {
             return CommandOutcome::Invalid(err);
         }
-        self.founding = Some(founding.clone());
+        self.bootstrap = Some(bootstrap.clone());
         CommandOutcome::Founded
     }
 
@@ -265,12 +266,12 @@ impl ControlState {
 
     /// Returns the snapshot if it may be the next one.
     fn check_next(&self, snapshot: Snapshot) -> Result<Snapshot, Invalid> {
-        let founding = self.founding.as_ref().ok_or(Invalid::NotFounded)?;
+        let bootstrap = self.bootstrap.as_ref().ok_or(Invalid::NotFounded)?;
         snapshot.validate()?;
-        founding.check_matches(&snapshot)?;
+        bootstrap.check_matches(&snapshot)?;
         match &self.snapshot {
             Some(previous) => snapshot.validate_after(previous)?,
-            None => founding.check_first(&snapshot)?,
+            None => bootstrap.check_first(&snapshot)?,
         }
         Ok(snapshot)
     }
@@ -284,12 +285,12 @@ impl ControlState {
         partition: PartitionId,
         survivors: &[ReplicaId],
     ) -> Result<Snapshot, Invalid> {
-        let founding = self.founding.as_ref().ok_or(Invalid::NotFounded)?;
+        let bootstrap = self.bootstrap.as_ref().ok_or(Invalid::NotFounded)?;
         let after_loss = previous.with_loss_accepted(partition, survivors)?;
         let snapshot = outline.complete(Some(&after_loss));
 
         snapshot.validate()?;
-        founding.check_matches(&snapshot)?;
+        bootstrap.check_matches(&snapshot)?;
         if snapshot.epoch_of(partition) == after_loss.epoch_of(partition) {
             return Err(snapshot::Invalid::Members { partition }.into());
         }
@@ -316,7 +317,7 @@ fn apply_in_sync_update(snapshot: &mut Snapshot, update: &InSyncUpdate) -> Resul
     Ok(())
 }
 
-impl Founding {
+impl BootstrapRecord {
     /// Checks that the bootstrap record is consistent in itself.
     pub fn validate(&self) -> Result<(), Invalid> {
         let sorted = self.groups.windows(2).all(|pair| pair[0].0 < pair[1].0);

@@ -50,7 +50,7 @@ pub enum Search {
 
 /// Next action of a founder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FoundingAction {
+pub enum BootstrapAction {
     /// Bootstrap a cluster.
     FoundCluster,
     /// Ask for a lease, because a connected node belongs to a cluster.
@@ -67,7 +67,7 @@ pub enum FoundingAction {
 
 /// One node's decision whether to bootstrap a cluster.
 #[derive(Clone, Debug)]
-pub struct FoundingDecision {
+pub struct BootstrapDecision {
     me: NodeName,
     config: Config,
     checks: u32,
@@ -80,7 +80,7 @@ pub struct FoundingDecision {
     clear_checks: u32,
 }
 
-impl FoundingDecision {
+impl BootstrapDecision {
     /// Creates a founder named `me` that was in a cluster with `members` before.
     pub const fn new(me: NodeName, config: Config, members: Vec<KnownMember>) -> Self {
         let search = Search::Unanswered(Vec::new());
@@ -109,35 +109,35 @@ impl FoundingDecision {
     }
 
     /// Runs one check. `peers` holds the greetings of the nodes that this one has a session with.
-    pub fn check(&mut self, peers: &[Greeting]) -> FoundingAction {
+    pub fn check(&mut self, peers: &[Greeting]) -> BootstrapAction {
         let clear_checks = std::mem::take(&mut self.clear_checks);
         // A caller node neither bootstraps a cluster nor keeps one alive.
         let peers: Vec<&Greeting> = peers.iter().filter(|peer| !peer.info.is_caller()).collect();
         if peers.iter().any(|peer| peer.member_of.is_some()) {
             self.checks = 0;
-            return FoundingAction::Join;
+            return BootstrapAction::Join;
         }
         self.checks = self.checks.saturating_add(1);
         let silent = |member: &&KnownMember| !peers.iter().any(|peer| *peer.info.name() == member.name);
         let missing: Vec<KnownMember> = self.members.iter().filter(silent).cloned().collect();
         let together = self.config.expected_nodes > 1;
         if self.config.waits_for_members && !missing.is_empty() {
-            FoundingAction::WaitForMembers(missing)
+            BootstrapAction::WaitForMembers(missing)
         } else if self.config.is_findable && !together && self.checks <= LISTEN_CHECKS {
-            FoundingAction::Listen
+            BootstrapAction::Listen
         } else if peers.len() + 1 < self.config.expected_nodes
             || peers.iter().any(|peer| self.yields_to(peer))
         {
-            FoundingAction::WaitForNodes
+            BootstrapAction::WaitForNodes
         } else if self.waits_for_seeds() {
-            FoundingAction::WaitForSeeds(self.search.clone())
+            BootstrapAction::WaitForSeeds(self.search.clone())
         } else if together && peers.len() >= self.config.expected_nodes && clear_checks < LISTEN_CHECKS {
             // The peers are enough without this node, and may have bootstrapped a cluster just after they sent their
             // greetings.
             self.clear_checks = clear_checks + 1;
-            FoundingAction::Listen
+            BootstrapAction::Listen
         } else {
-            FoundingAction::FoundCluster
+            BootstrapAction::FoundCluster
         }
     }
 

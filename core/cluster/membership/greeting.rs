@@ -246,11 +246,11 @@ impl Greeting {
 
         // In a bootstrapped cluster the committed settings take precedence, and a node that was started with others
         // still joins.
-        let founding = self.member_of.is_none() && theirs.member_of.is_none();
+        let bootstrap = self.member_of.is_none() && theirs.member_of.is_none();
         for (id, a) in &self.groups {
             let Some((_, b)) = theirs.groups.iter().find(|(other, _)| other == id) else { continue };
             compare("partitions", a.partitions.to_string(), b.partitions.to_string());
-            if founding {
+            if bootstrap {
                 compare("replication", a.replication.to_string(), b.replication.to_string());
                 compare("strategy", a.strategy.clone(), b.strategy.clone());
                 compare("mode", a.mode.to_string(), b.mode.to_string());

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, Inherited};
-use crate::cluster::consensus::control::{ControlState, Founding};
+use crate::cluster::consensus::control::{ControlState, BootstrapRecord};
 use crate::cluster::consensus::lease;
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::membership::greeting::ClusterSummary;
@@ -265,8 +265,8 @@ impl ControlState {
             ..previous_snapshot.clone()
         };
 
-        let founded_at = self.founding.as_ref().map_or(UnixMillis(0), |founding| founding.founded_at);
-        let founding = Founding {
+        let founded_at = self.bootstrap.as_ref().map_or(UnixMillis(0), |bootstrap| bootstrap.founded_at);
+        let bootstrap = BootstrapRecord {
             id: previous_snapshot.cluster,
             name: previous_snapshot.name.clone(),
             founded_at,
@@ -274,7 +274,7 @@ impl ControlState {
             groups: previous_snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect(),
         };
         Self {
-            founding: Some(founding),
+            bootstrap: Some(bootstrap),
             snapshot: Some(Arc::new(snapshot.sealed())),
             configuration: Arc::new(with_leapt_versions(&self.configuration)),
         }

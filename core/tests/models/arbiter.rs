@@ -123,7 +123,7 @@ impl World {
 
         let other = match scenario {
             Scenario::NewNode | Scenario::Deletion | Scenario::Data => {
-                Role::Empty { may_found: true, reaches_member: false }
+                Role::Empty { may_bootstrap: true, reaches_member: false }
             }
             _ => Role::Survivor(FIRST),
         };

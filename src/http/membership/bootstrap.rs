@@ -11,7 +11,7 @@ use crate::http::requests::error_response::ErrorResponse;
 use crate::http::shapes;
 use crate::http::workers::calls::segment;
 
-pub(crate) async fn found_cluster(
+pub(crate) async fn bootstrap_cluster(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
     let reason = "this node does not wait for members of a former cluster; GET /ready returns what it waits for";

@@ -150,7 +150,7 @@ async fn the_entries_in_one_message_are_limited_and_at_least_one() {
 
 /// A command of 100 KB.
 fn long_command() -> Command {
-    use tumen_core::cluster::consensus::control::Founding;
+    use tumen_core::cluster::consensus::control::BootstrapRecord;
     use tumen_core::cluster::placement::snapshot::GroupSpec;
     let spec = GroupSpec {
         partitions: 1,
@@ -160,7 +160,7 @@ fn long_command() -> Command {
         partitioner: Default::default(),
         replicated: false,
     };
-    Command::FoundCluster(Founding {
+    Command::FoundCluster(BootstrapRecord {
         id: Default::default(),
         name: tumen_core::ClusterName::new("shop").unwrap(),
         founded_at: Default::default(),

@@ -78,7 +78,7 @@ async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) ->
 
     // The record decides which cluster stays, so this one must not yield to an older one.
     let _ = parts.runtime.lease_guard.mark_relied_on();
-    parts.identity.record_founded(claim.holder.cluster, claim.time);
+    parts.identity.record_bootstrapped(claim.holder.cluster, claim.time);
     for peer in parts.members.sessions().up() {
         if peer.member_of.is_some() {
             parts.transport.disconnect(&peer.info.id);
@@ -169,13 +169,13 @@ async fn claim_record(
 
 /// Lets an empty node bootstrap a cluster although the previous cluster had data. Returns false if the node was not
 /// waiting for that.
-pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bool {
+pub(crate) fn order_bootstrap(parts: &NodeParts, arbitration: &Arbitration) -> bool {
     let is_empty = recovering::lineage(parts).is_none();
     let mut state = arbitration.state.lock();
     let is_waiting = matches!(state.obstacle, Some(Obstacle::Data | Obstacle::Cookie))
         || arbitration.copy_client.as_ref().is_some_and(CopyClient::is_unreadable);
-    state.is_ordered_to_found = is_empty && is_waiting;
-    state.is_ordered_to_found
+    state.is_ordered_to_bootstrap = is_empty && is_waiting;
+    state.is_ordered_to_bootstrap
 }
 
 /// Leaves a cluster that cannot continue. The node then joins the record's holder, as a new node does.

@@ -29,7 +29,7 @@ async fn a_lone_voter_founds_and_commits_at_once() {
     assert!(led.is_leader && led.first_entry_applied && led.leader == Some(name("n1")));
     assert!(handle.acks().borrow().is_some_and(|ack| ack.term == led.term));
     let again =
-        handle.found_cluster(founding(), &Default::default(), &Default::default(), world.deadline()).await;
+        handle.bootstrap_cluster(founding(), &Default::default(), &Default::default(), world.deadline()).await;
     assert_eq!(again, Ok(CommandOutcome::AlreadyFounded { id: founding().id }));
     assert_eq!(handle.state().borrow().state.version(), Version(1));
 }
@@ -49,7 +49,7 @@ async fn three_voters_apply_the_same_commands() {
         let handle = world.handle(follower);
         let refused = handle.commit(next_snapshot(&handle), world.deadline()).await;
         assert_eq!(refused, Err(CommitError::NotLeader { hint: Some(name("n1")) }));
-        assert_eq!(handle.state().borrow().state.founding, Some(founding()));
+        assert_eq!(handle.state().borrow().state.bootstrap, Some(founding()));
         assert_eq!(handle.metrics().borrow().voters, world.voters_of(&all));
         assert_eq!(handle.metrics().borrow().elections, 1);
     }

@@ -49,7 +49,7 @@ async fn a_full_restart_goes_on_from_the_same_version() {
     assert_eq!(world.publish(&ALL).await, Version(41));
     world.wait_for_version(&ALL, Version(41)).await;
     for node in ALL {
-        assert_eq!(world.handle(node).state().borrow().state.founding, Some(founding()));
+        assert_eq!(world.handle(node).state().borrow().state.bootstrap, Some(founding()));
     }
 }
 

@@ -15,7 +15,7 @@ use tumen_actors::cluster::consensus::{
     CommitError, Consensus, ConsensusMsg, Handle, PortError, RaftPort, Settings,
 };
 use tumen_actors::store::{Store, StoreError};
-use tumen_core::cluster::consensus::control::{Command, Founding, CommandOutcome};
+use tumen_core::cluster::consensus::control::{Command, BootstrapRecord, CommandOutcome};
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
@@ -220,7 +220,7 @@ impl World {
         let others = self.voters_of(&names[1..]);
         let outcome = self
             .handle(names[0])
-            .found_cluster(founding(), &Default::default(), &others, self.deadline())
+            .bootstrap_cluster(founding(), &Default::default(), &others, self.deadline())
             .await;
         assert_eq!(outcome, Ok(CommandOutcome::Founded));
     }
@@ -301,8 +301,8 @@ fn spec() -> GroupSpec {
     GroupSpec { partitions: 4, replication: 1, strategy, mode, partitioner, replicated: false }
 }
 
-pub fn founding() -> Founding {
-    Founding {
+pub fn founding() -> BootstrapRecord {
+    BootstrapRecord {
         id: ClusterId(7),
         name: ClusterName::new("shop").unwrap(),
         founded_at: UnixMillis(1),

@@ -108,7 +108,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         groups: vec![(GroupId::Users, spec)],
         seeds: seeds.iter().map(|n| format!("127.0.0.1:{}", 7000 + n)).collect(),
         discover: None,
-        may_found: seeds.is_empty(),
+        may_bootstrap: seeds.is_empty(),
         bootstrap_expect: 1,
         consistency: SplitPolicy::Majority,
         resolver: Resolver::default(),

@@ -44,7 +44,7 @@ pub(crate) struct FormerCopiesArgs {
 }
 
 /// Makes the contacted node found a cluster without the members that it waits for.
-pub(crate) fn found_cluster(client: &Client, args: &FoundArgs) -> Result<(), CliError> {
+pub(crate) fn bootstrap_cluster(client: &Client, args: &FoundArgs) -> Result<(), CliError> {
     // Only nodes that have an arbiter and set its copy aside answer this.
     if client.get::<FormerCopies>(FORMER_COPIES).is_ok() {
         print_error(&FATE_OF_COPY);

@@ -74,7 +74,7 @@ pub(crate) fn run(client: &Client, json: bool, command: &ClusterCommand) -> Resu
         ClusterCommand::Recover(args) => recover::run(client, json, args),
         ClusterCommand::Settings(command) => settings::run(client, json, command),
         ClusterCommand::Upgrade(_) => upgrade::run(client, json),
-        ClusterCommand::Found(args) => bootstrap::found_cluster(client, args),
+        ClusterCommand::Found(args) => bootstrap::bootstrap_cluster(client, args),
         ClusterCommand::FormerCopies(args) => bootstrap::former_copies(client, args),
         ClusterCommand::Rejoin(args) => bootstrap::rejoin_cluster(client, args),
     }

@@ -23,8 +23,8 @@ fn spec(partitions: u32) -> GroupSpec {
     }
 }
 
-fn founding(id: u64) -> Founding {
-    Founding {
+fn founding(id: u64) -> BootstrapRecord {
+    BootstrapRecord {
         id: ClusterId(id),
         name: ClusterName::new("shop").unwrap(),
         founded_at: UnixMillis(1),
@@ -167,7 +167,7 @@ fn a_founding_names_the_users_partitions() {
         vec![(GroupId::Users, spec(0))],
     ] {
         let mut state = ControlState::default();
-        let outcome = state.apply(&Command::FoundCluster(Founding { groups, ..founding(7) }));
+        let outcome = state.apply(&Command::FoundCluster(BootstrapRecord { groups, ..founding(7) }));
         assert_eq!(outcome, CommandOutcome::Invalid(Invalid::Groups));
         assert_eq!(state, ControlState::default());
     }
@@ -355,12 +355,12 @@ proptest! {
             prop_assert_eq!(&outcome, &twin.apply(&command), "deterministic");
             match outcome {
                 CommandOutcome::Founded => {
-                    prop_assert_eq!(&before.founding, &None);
-                    prop_assert!(state.founding.is_some());
+                    prop_assert_eq!(&before.bootstrap, &None);
+                    prop_assert!(state.bootstrap.is_some());
                     prop_assert_eq!(&before.snapshot, &state.snapshot);
                 }
                 CommandOutcome::ConfigurationInherited => {
-                    prop_assert_eq!((&before.founding, &before.snapshot), (&None, &state.snapshot));
+                    prop_assert_eq!((&before.bootstrap, &before.snapshot), (&None, &state.snapshot));
                 }
                 CommandOutcome::InSyncUpdated(outcomes) => {
                     prop_assert_eq!(before.version(), state.version());
@@ -369,7 +369,7 @@ proptest! {
                 CommandOutcome::Published { version } => {
                     prop_assert_eq!(version, before.version().next());
                     prop_assert_eq!(version, state.version());
-                    prop_assert_eq!(&before.founding, &state.founding);
+                    prop_assert_eq!(&before.bootstrap, &state.bootstrap);
                     let snapshot = state.snapshot.clone().unwrap();
                     prop_assert!(snapshot.validate().is_ok());
                     if let Some(previous) = &before.snapshot {

@@ -54,19 +54,19 @@ fn member_of_a_cluster(node: &str) -> Greeting {
     Greeting { member_of: Some(belongs), ..peer(node, &[]) }
 }
 
-fn founding(config: Config, members: &[KnownMember]) -> FoundingDecision {
-    FoundingDecision::new(name("b"), config, members.to_vec())
+fn founding(config: Config, members: &[KnownMember]) -> BootstrapDecision {
+    BootstrapDecision::new(name("b"), config, members.to_vec())
 }
 
 #[test]
 fn a_node_that_nobody_can_know_founds_at_once_and_another_listens_first() {
     let unknown = Config { is_findable: false, ..ALONE };
-    assert_eq!(founding(unknown, &[]).check(&[]), FoundingAction::FoundCluster);
+    assert_eq!(founding(unknown, &[]).check(&[]), BootstrapAction::FoundCluster);
     let mut listens = founding(ALONE, &[]);
-    assert!((0..LISTEN_CHECKS).all(|_| listens.check(&[]) == FoundingAction::Listen));
-    assert_eq!(listens.check(&[member_of_a_cluster("c")]), FoundingAction::Join);
-    assert!((0..LISTEN_CHECKS).all(|_| listens.check(&[]) == FoundingAction::Listen), "it begins anew");
-    assert_eq!(listens.check(&[]), FoundingAction::FoundCluster);
+    assert!((0..LISTEN_CHECKS).all(|_| listens.check(&[]) == BootstrapAction::Listen));
+    assert_eq!(listens.check(&[member_of_a_cluster("c")]), BootstrapAction::Join);
+    assert!((0..LISTEN_CHECKS).all(|_| listens.check(&[]) == BootstrapAction::Listen), "it begins anew");
+    assert_eq!(listens.check(&[]), BootstrapAction::FoundCluster);
 }
 
 #[test]
@@ -76,36 +76,36 @@ fn silence_of_a_former_member_never_founds() {
     let mut decision = founding(ALONE, &[a.clone(), c.clone()]);
     assert!(
         (0..10_000)
-            .all(|_| decision.check(&[]) == FoundingAction::WaitForMembers(vec![a.clone(), c.clone()]))
+            .all(|_| decision.check(&[]) == BootstrapAction::WaitForMembers(vec![a.clone(), c.clone()]))
     );
     // The previous member responds and belongs to no cluster, so it was restarted and remembers nothing.
     let here = [peer("a", &[])];
-    assert_eq!(decision.check(&here), FoundingAction::WaitForMembers(vec![c.clone()]));
+    assert_eq!(decision.check(&here), BootstrapAction::WaitForMembers(vec![c.clone()]));
     // The other member's process is gone, but its disk is not.
     decision.handle_process_gone("c:1", false);
-    assert_eq!(decision.check(&here), FoundingAction::WaitForMembers(vec![c]));
+    assert_eq!(decision.check(&here), BootstrapAction::WaitForMembers(vec![c]));
     decision.handle_process_gone("c:1", true);
-    assert_eq!(decision.check(&here), FoundingAction::FoundCluster);
-    assert_eq!(decision.check(&[]), FoundingAction::WaitForMembers(vec![a]));
+    assert_eq!(decision.check(&here), BootstrapAction::FoundCluster);
+    assert_eq!(decision.check(&[]), BootstrapAction::WaitForMembers(vec![a]));
     decision.handle_process_gone("a:1", false);
-    assert_eq!(decision.check(&[]), FoundingAction::FoundCluster);
+    assert_eq!(decision.check(&[]), BootstrapAction::FoundCluster);
 }
 
 #[test]
 fn an_operator_gives_up_silent_members_and_not_those_that_answer() {
     let mut decision = founding(ALONE, &[member("a", true)]);
-    assert!((0..=LISTEN_CHECKS).all(|_| decision.check(&[]) != FoundingAction::FoundCluster));
+    assert!((0..=LISTEN_CHECKS).all(|_| decision.check(&[]) != BootstrapAction::FoundCluster));
     decision.abandon_members();
-    assert_eq!(decision.check(&[member_of_a_cluster("c")]), FoundingAction::Join);
-    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&[]) == FoundingAction::Listen));
-    assert_eq!(decision.check(&[]), FoundingAction::FoundCluster);
+    assert_eq!(decision.check(&[member_of_a_cluster("c")]), BootstrapAction::Join);
+    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&[]) == BootstrapAction::Listen));
+    assert_eq!(decision.check(&[]), BootstrapAction::FoundCluster);
 }
 
 #[test]
 fn with_priority_for_availability_a_founder_waits_for_no_member() {
     let mut decision = founding(Config { waits_for_members: false, ..ALONE }, &[member("a", false)]);
-    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&[]) == FoundingAction::Listen));
-    assert_eq!(decision.check(&[]), FoundingAction::FoundCluster);
+    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&[]) == BootstrapAction::Listen));
+    assert_eq!(decision.check(&[]), BootstrapAction::FoundCluster);
 }
 
 #[test]
@@ -114,15 +114,15 @@ fn of_several_founders_the_first_by_name_founds() {
     let mut alone = founding(unknown, &[]);
     assert_eq!(
         alone.check(&[peer("a", &[])]),
-        FoundingAction::FoundCluster,
+        BootstrapAction::FoundCluster,
         "one that was told to join founds nothing"
     );
-    assert_eq!(alone.check(&[peer("a", &[Mark::Founds])]), FoundingAction::WaitForNodes);
-    assert_eq!(alone.check(&[peer("c", &[Mark::Founds])]), FoundingAction::FoundCluster);
+    assert_eq!(alone.check(&[peer("a", &[Mark::Founds])]), BootstrapAction::WaitForNodes);
+    assert_eq!(alone.check(&[peer("c", &[Mark::Founds])]), BootstrapAction::FoundCluster);
     let mut together = founding(Config { expected_nodes: 3, ..ALONE }, &[]);
-    assert_eq!(together.check(&[peer("c", &[])]), FoundingAction::WaitForNodes);
-    assert_eq!(together.check(&[peer("c", &[]), peer("a", &[])]), FoundingAction::WaitForNodes);
-    assert_eq!(together.check(&[peer("c", &[]), peer("d", &[])]), FoundingAction::FoundCluster);
+    assert_eq!(together.check(&[peer("c", &[])]), BootstrapAction::WaitForNodes);
+    assert_eq!(together.check(&[peer("c", &[]), peer("a", &[])]), BootstrapAction::WaitForNodes);
+    assert_eq!(together.check(&[peer("c", &[]), peer("d", &[])]), BootstrapAction::FoundCluster);
 }
 
 #[test]
@@ -131,10 +131,10 @@ fn only_an_operator_ends_the_wait_for_a_silent_seed() {
     for search in [Search::Unfinished, Search::Unanswered(vec!["old:1".into()])] {
         let mut decision = founding(Config { expected_nodes: 2, ..ALONE }, &[]);
         decision.set_search(search.clone());
-        assert!((0..1_000).all(|_| decision.check(&peers) == FoundingAction::WaitForSeeds(search.clone())));
+        assert!((0..1_000).all(|_| decision.check(&peers) == BootstrapAction::WaitForSeeds(search.clone())));
 
         decision.abandon_members();
-        assert_eq!(decision.check(&peers), FoundingAction::FoundCluster);
+        assert_eq!(decision.check(&peers), BootstrapAction::FoundCluster);
     }
 }
 
@@ -142,8 +142,8 @@ fn only_an_operator_ends_the_wait_for_a_silent_seed() {
 fn a_founder_listens_if_its_peers_could_have_founded_without_it() {
     let peers = [peer("c", &[]), peer("d", &[])];
     let mut decision = founding(Config { expected_nodes: 2, ..ALONE }, &[]);
-    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&peers) == FoundingAction::Listen));
-    assert_eq!(decision.check(&peers), FoundingAction::FoundCluster);
+    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&peers) == BootstrapAction::Listen));
+    assert_eq!(decision.check(&peers), BootstrapAction::FoundCluster);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::members::{
 use super::moves::pending_draft::{PendingDraft, released_partitions, still_serving};
 use super::replicas::replica_placement::replace_replicas;
 use super::{Coordinator, Action, Now, PLANNING_PAUSE};
-use crate::cluster::consensus::control::{Command, Founding};
+use crate::cluster::consensus::control::{Command, BootstrapRecord};
 use crate::cluster::consensus::lease::{Setting, SnapshotId};
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;
@@ -93,14 +93,14 @@ impl Coordinator {
     }
 
     fn create_partitions(&mut self, now: Now, term: Term) -> Vec<Action> {
-        let Some(founding) = self.control.founding.clone() else { return Vec::new() };
+        let Some(bootstrap) = self.control.bootstrap.clone() else { return Vec::new() };
         let wanted = self.config.create == CreatePolicy::Auto || self.creation_requested;
         let present = self.known_nodes.present_members();
         if !wanted || present.len() < self.config.min_nodes || now.moment < self.planning_paused_until {
             return Vec::new();
         }
 
-        let snapshot = match self.first_snapshot(&founding, present, term, now.unix) {
+        let snapshot = match self.first_snapshot(&bootstrap, present, term, now.unix) {
             Ok(snapshot) => snapshot,
             Err(error) => return self.pause_planning(now.moment, &error),
         };
@@ -110,19 +110,19 @@ impl Coordinator {
 
     pub(super) fn first_snapshot(
         &self,
-        founding: &Founding,
+        bootstrap: &BootstrapRecord,
         mut members: Vec<Member>,
         term: Term,
         unix: UnixMillis,
     ) -> Result<Snapshot, AskError> {
-        self.format_switch.record_first(founding, &mut members);
+        self.format_switch.record_first(bootstrap, &mut members);
         self.kinds.record_first(&mut members);
-        self.lease_change.record_first(founding, &mut members);
+        self.lease_change.record_first(bootstrap, &mut members);
 
         let mut snapshot = Snapshot {
-            cluster: founding.id,
-            name: founding.name.clone(),
-            generation: founding.generation,
+            cluster: bootstrap.id,
+            name: bootstrap.name.clone(),
+            generation: bootstrap.generation,
             version: Version::ZERO.next(),
             term,
             leader: self.me.name().clone(),
@@ -130,11 +130,11 @@ impl Coordinator {
             groups: Vec::new(),
             steps: 0,
             // An arbiter's floor for fencing tokens can be ahead of this node's clock.
-            computed_at: unix.max(founding.founded_at),
+            computed_at: unix.max(bootstrap.founded_at),
             hash: 0,
         };
 
-        self.strategies.assign_first(&mut snapshot, founding, &self.departures, &self.primaries)?;
+        self.strategies.assign_first(&mut snapshot, bootstrap, &self.departures, &self.primaries)?;
         Ok(snapshot.sealed())
     }
 

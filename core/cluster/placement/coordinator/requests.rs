@@ -71,9 +71,9 @@ impl Coordinator {
             if present.len() < wanted {
                 return Err(AskError::TooFewNodes { present: present.len(), wanted });
             }
-            if let Some(founding) = self.control.founding.clone() {
+            if let Some(bootstrap) = self.control.bootstrap.clone() {
                 // Tried once here, so that the requester receives the error of a failing strategy.
-                self.first_snapshot(&founding, present, Term::ZERO, now.unix)?;
+                self.first_snapshot(&bootstrap, present, Term::ZERO, now.unix)?;
             }
             self.creation_requested = true;
             self.planning_paused_until = now.moment;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::configuration::Key;
-use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, InSyncUpdate};
+use tumen_core::cluster::consensus::control::{Command, ControlState, BootstrapRecord, InSyncUpdate};
 use tumen_core::cluster::consensus::lease::{self, Holder, Release, Reply, Request};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::loopback::Loopback;
@@ -117,7 +117,7 @@ impl World {
             partitioner: Partitioner::Hash,
             replicated,
         };
-        let founding = Founding {
+        let bootstrap = BootstrapRecord {
             id: ClusterId(1),
             name: ClusterName::new("test").unwrap(),
             founded_at: UnixMillis(0),
@@ -130,7 +130,7 @@ impl World {
             seq: 0,
             queue: BTreeMap::new(),
             nodes: BTreeMap::new(),
-            control: ControlState { founding: Some(founding), ..ControlState::default() },
+            control: ControlState { bootstrap: Some(bootstrap), ..ControlState::default() },
             leader: None,
             term: Term::ZERO,
             config,

@@ -54,7 +54,7 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
     }
 
     let mut fetched = copy_client.store.read().await.map_err(|err| block_takeover(copy_client, err))?;
-    let is_needed = is_valid && survivor.is_none() && !arbitration.state.lock().is_ordered_to_found;
+    let is_needed = is_valid && survivor.is_none() && !arbitration.state.lock().is_ordered_to_bootstrap;
     if is_needed && fetched.exists() && fetched.copy.is_none() {
         return Err(block_takeover(copy_client, CopyFailure::Unreadable));
     }

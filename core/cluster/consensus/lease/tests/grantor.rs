@@ -231,10 +231,10 @@ fn no_new_epoch_is_allowed_before_a_leader_is_ready() {
     let after = snapshot(2, [1, 1], "a", 2);
     grantor.handle_elected(at(0), Term(3));
     assert!(!grantor.allows_new_epoch(at(90_000), &boot("b", 1), PARTITION, Epoch(1)));
-    let founding = Snapshot { members: vec![], groups: vec![], ..snapshot(0, [1, 1], "", 0) };
-    assert_eq!(grantor.approve_proposal(at(90_000), &founding, &before), Err(ProposalError::NotReady));
+    let bootstrap = Snapshot { members: vec![], groups: vec![], ..snapshot(0, [1, 1], "", 0) };
+    assert_eq!(grantor.approve_proposal(at(90_000), &bootstrap, &before), Err(ProposalError::NotReady));
     grantor.handle_first_entry_applied(Term(3), snapshot_id(0));
-    assert!(grantor.approve_proposal(at(1), &founding, &before).is_ok(), "nobody was there before");
+    assert!(grantor.approve_proposal(at(1), &bootstrap, &before).is_ok(), "nobody was there before");
     assert!(grantor.approve_proposal(at(90_000), &before, &after).is_ok());
     grantor.handle_not_leading(None);
     assert!(!grantor.allows_new_epoch(at(90_000), &boot("b", 1), PARTITION, Epoch(1)));

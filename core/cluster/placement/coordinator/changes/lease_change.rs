@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::configuration::settings::InvalidSetting;
-use crate::cluster::consensus::control::Founding;
+use crate::cluster::consensus::control::BootstrapRecord;
 use crate::cluster::consensus::lease::{Config, FORMER_DEFAULT, Grantor, Origin, Setting, SnapshotId, Tuner};
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, NodeInfo};
@@ -142,11 +142,11 @@ impl LeaseChange {
     }
 
     /// Records the lease setting in the members of a cluster's first snapshot.
-    pub(crate) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
+    pub(crate) fn record_first(&self, bootstrap: &BootstrapRecord, members: &mut [Member]) {
         let started_with = longest_own_lease(members);
         let inherited = Setting::new(Origin::Inherited, self.config.length);
         let setting = if let Some(previous) = self.previous
-            && founding.generation != Generation::ZERO
+            && bootstrap.generation != Generation::ZERO
         {
             previous
         } else if !all_follow(members) {

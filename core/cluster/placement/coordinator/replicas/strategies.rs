@@ -12,7 +12,7 @@ use super::replica_placement::{
     candidates, layout_of, wanted_replicas, with_drained_replicas, without_directories,
 };
 use crate::assignment::{self, Candidate, Layout, Problem, Strategy, certificate};
-use crate::cluster::consensus::control::Founding;
+use crate::cluster::consensus::control::BootstrapRecord;
 use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::membership::silent_members::Presence;
@@ -70,12 +70,12 @@ impl Strategies {
     pub(crate) fn assign_first(
         &self,
         snapshot: &mut Snapshot,
-        founding: &Founding,
+        bootstrap: &BootstrapRecord,
         departures: &DepartureTracker,
         primaries: &Primaries,
     ) -> Result<(), AskError> {
         let members = &snapshot.members;
-        for (id, spec) in &founding.groups {
+        for (id, spec) in &bootstrap.groups {
             let nodes = candidates(departures, *id, spec, members, None);
             let layout = self.compute_layout(nodes, spec, members, Present::default(), primaries)?;
             let assignments = rows_of(&layout).iter().map(|row| first_assignment(row, members)).collect();
