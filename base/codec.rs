@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_reads_back_and_trailing_bytes_are_refused() {
+    fn a_frame_reads_back_and_trailing_bytes_are_rejected() {
         let frame = encode(&("hello".to_owned(), 7_u64));
         assert_eq!(decode::<(String, u64)>(&frame, 1024).unwrap(), ("hello".to_owned(), 7));
         let mut longer = frame.to_vec();
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_refused_and_leaves_nothing_behind() {
+    fn what_is_too_long_is_rejected_and_leaves_nothing_behind() {
         let value = vec![7_u8; 100];
         let len = packed_len(&value) - HEADER_LEN;
         assert!(try_pack(&value, len).is_ok());

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_outside_of_the_range_is_refused_with_the_reason() {
+    fn a_key_outside_of_the_range_is_rejected_with_the_reason() {
         let out = KeyError::OutOfRange { rank: 10_001, low: 0, high: 10_000 };
         assert_eq!(RANGE.partition_of(b"10001", 20), Err(out));
         let low = Partitioner::Range { low: 5, high: 10 };

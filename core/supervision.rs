@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_contradicts_itself_is_refused() {
+    fn a_policy_that_contradicts_itself_is_rejected() {
         let secs = Duration::from_secs;
         let policy = RestartPolicy { backoff_longest: secs(30), ..RestartPolicy::default() };
         assert_eq!(policy.check().unwrap_err().setting, "backoff_longest");

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_form_is_refused() {
+    fn a_newer_form_is_rejected() {
         let newer = ClusterState { format: FORMAT + 1, ..ClusterState::default() };
         assert_eq!(newer.check().unwrap_err().changed(), Some(false));
         assert!(ClusterState::default().check().is_ok());

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_version_is_migrated_and_a_later_one_refused() {
+    fn a_previous_version_is_migrated_and_a_later_one_rejected() {
         for encoding in [Encoding::Positional, Encoding::Named] {
             let mut split = machine::<Split>();
             assert_eq!(split.read_state(&stored::<First>(&first(), encoding)), Ok(Completeness::Complete));

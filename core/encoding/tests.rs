@@ -126,7 +126,7 @@ proptest! {
     }
 
     #[test]
-    fn any_change_of_a_byte_is_read_or_refused(shape in shapes(), at: prop::sample::Index, byte: u8) {
+    fn any_change_of_a_byte_is_read_or_rejected(shape in shapes(), at: prop::sample::Index, byte: u8) {
         for mut bytes in [encode(&shape).unwrap(), bincode(&shape)] {
             let at = at.index(bytes.len());
             bytes[at] = byte;
@@ -438,7 +438,7 @@ fn chain(len: u32) -> Chain {
 }
 
 #[test]
-fn what_is_nested_too_deeply_is_refused_within_a_threads_stack() {
+fn what_is_nested_too_deeply_is_rejected_within_a_threads_stack() {
     let deepest = chain(u32::from(DEPTH_MAX) / 2);
     assert_eq!(decode::<Chain>(&encode(&deepest).unwrap()).unwrap(), deepest);
     assert_eq!(decode_positional::<Chain>(&bincode(&deepest)).unwrap(), deepest);

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_calls_add_nothing_to_an_actor_that_is_always_busy() {
+    fn rejected_calls_add_nothing_to_an_actor_that_is_always_busy() {
         for seconds in [0.001, 0.02, 0.5] {
             let costs = costs_with(work(1.0 / seconds, 8.0 / seconds, seconds), 0.02);
             assert!((0.99..1.01).contains(&costs[0]), "{seconds} s: {costs:?}");

@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_change_too_many_is_refused_and_leaves_the_others() {
+    fn one_change_too_many_is_rejected_and_leaves_the_others() {
         let mut changes = Changes::default();
         let half = Bytes::from(vec![0; CHANGES_LEN_MAX / 2]);
         changes.push(KindIndex(0), half.clone()).unwrap();

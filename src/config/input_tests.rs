@@ -263,7 +263,7 @@ fn the_start_and_the_commands_read_the_same_values() {
 }
 
 #[test]
-fn a_check_finds_what_the_start_refuses_or_warns_of() {
+fn a_check_finds_what_the_start_rejects_or_warns_of() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
     fs::write(&file, format!("{SECRET}\n#old\n")).unwrap();

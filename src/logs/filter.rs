@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn former_paths_reach_the_modules_that_have_moved() {
+    fn previous_paths_reach_the_modules_that_have_moved() {
         let applied = |text| Directives::read(text).with_moved_modules().to_string();
         assert_eq!(applied("info,tumen=debug"), "info,tumen=debug");
         let store = applied("tumen_actors::partitions::replication::store=trace");

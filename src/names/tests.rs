@@ -151,7 +151,7 @@ async fn a_child_says_itself_that_it_is_over() {
 }
 
 #[tokio::test]
-async fn a_start_may_refuse_or_fail() {
+async fn a_start_may_reject_or_fail() {
     for (how, refused) in [
         ("ignore", FactoryError::Ignored),
         ("stop", FactoryError::Ignored),
@@ -195,7 +195,7 @@ impl Child for Nameless {
 }
 
 #[test]
-fn a_kind_that_cannot_be_hosted_is_refused_with_the_reason() {
+fn a_kind_that_cannot_be_hosted_is_rejected_with_the_reason() {
     let reason = child_kind::<Fickle>(&mut Application::without_node(), |c| {
         c.receives::<Action>().receives::<Action>().receives::<Other>()
     })

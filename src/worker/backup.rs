@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wrong_orders_keys_and_changes_are_refused() {
+    async fn wrong_orders_keys_and_changes_are_rejected() {
         for (keys, reason) in [(["b", "a"], "\"a\" after"), (["a", "a"], "\"a\" after"), (["", "a"], "key")] {
             let page = page(&mut ranks(&keys).await, "", 1 << 20).await;
             assert!(

@@ -105,7 +105,7 @@ async fn typed_calls_reach_their_handlers() {
 }
 
 #[tokio::test]
-async fn bad_bytes_are_refused_with_the_messages_name() {
+async fn bad_bytes_are_rejected_with_the_messages_name() {
     let mut counter = counter().await;
     let add = MessageId::of(Add::name());
     for bad in [&b""[..], b"\x01", b"\x01\0\0\0\0"] {
@@ -122,7 +122,7 @@ async fn bad_bytes_are_refused_with_the_messages_name() {
 }
 
 #[tokio::test]
-async fn a_reply_that_is_too_long_is_no_refusal() {
+async fn a_reply_that_is_too_long_is_no_rejection() {
     let mut counter = counter().await;
     // The encoding of a long text begins with its type and its length.
     let fits = BODY_LEN_MAX - 5;
@@ -197,7 +197,7 @@ impl Worker for Nameless {
 }
 
 #[test]
-fn a_worker_that_cannot_be_hosted_is_refused_with_the_reason() {
+fn a_worker_that_cannot_be_hosted_is_rejected_with_the_reason() {
     let refused = worker_kind(
         &mut Application::without_node(),
         |_| async { Ok(Counter::default()) },

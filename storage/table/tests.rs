@@ -205,7 +205,7 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
 }
 
 #[test]
-fn damaged_bytes_are_refused_or_usable() {
+fn damaged_bytes_are_rejected_or_usable() {
     let table = Table::default();
     let mut random = SmallRng::seed_from_u64(1);
     let mut model = Model::default();

@@ -173,7 +173,7 @@ async fn events_are_delivered_as_text(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn former_methods_do_what_the_present_ones_do() {
+async fn previous_methods_do_what_the_present_ones_do() {
     if own_process::has_passed() {
         return;
     }

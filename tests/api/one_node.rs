@@ -462,7 +462,7 @@ fn connections_are_kept_for_more_requests() {
 }
 
 #[test]
-fn a_second_node_in_one_process_is_refused() {
+fn a_second_node_in_one_process_is_rejected() {
     assert!(NODE.not_ready().is_none());
     let second = Node::builder("shop", "node-2").listen("127.0.0.1:0").start();
     let refused = RUNTIME.block_on(second).unwrap_err();

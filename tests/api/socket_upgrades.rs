@@ -385,7 +385,7 @@ fn a_client_that_answers_no_ping_leaves() {
 }
 
 #[test]
-fn a_stopping_node_refuses_sockets_and_closes_the_open_ones_in_turns() {
+fn a_stopping_node_rejects_sockets_and_closes_the_open_ones_in_turns() {
     if own_process::has_passed() {
         return;
     }

@@ -223,7 +223,7 @@ async fn assert_refused(cluster: &TestCluster, pod: usize, requests: &[&str], ca
 }
 
 #[tokio::test]
-async fn each_answer_names_the_arbiter_first_on_members_and_on_a_new_pod() {
+async fn each_response_names_the_arbiter_first_on_members_and_on_a_new_pod() {
     let with_entities = |node| setup(node).register::<Account>();
     let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(with_entities).await;
     sleep(SECOND).await;

@@ -36,7 +36,7 @@ fn a_url_is_shown_without_its_password() {
 }
 
 #[test]
-fn an_invalid_url_is_refused_without_its_password() {
+fn an_invalid_url_is_rejected_without_its_password() {
     for (url, reason) in [
         ("mysql://shop:hunter2@db", "is not the URL of an arbiter"),
         ("jdbc:postgresql://db/shop?password=hunter2", "is not the URL of an arbiter"),

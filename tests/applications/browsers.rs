@@ -231,7 +231,7 @@ async fn a_hook_that_fails_admits_nobody_and_one_that_changes_its_mind_ends_the_
 }
 
 #[tokio::test]
-async fn near_misses_of_parameters_are_refused_and_unrelated_ones_pass() {
+async fn near_misses_of_parameters_are_rejected_and_unrelated_ones_pass() {
     let cluster = TestCluster::new(1).seed(1).start(shop).await;
     for (request, names, meant) in [
         (

@@ -16,7 +16,7 @@ use self::application::*;
 use crate::assert_fails;
 
 #[tokio::test]
-async fn limits_and_mistakes_are_refused_and_change_nothing() {
+async fn limits_and_mistakes_are_rejected_and_change_nothing() {
     let cluster = TestCluster::new(1).seed(2).start(shelves).await;
     let shelf = cluster.node(0).entity::<Shelf>("ann");
     shelf.call(Run(vec![(0, 7)], End::Commit)).await.unwrap();

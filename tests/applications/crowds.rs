@@ -228,7 +228,7 @@ async fn an_import_through_its_own_pool_costs_the_other_callers_of_its_method_no
 }
 
 #[tokio::test]
-async fn long_polls_that_begin_together_get_no_later_one_refused() {
+async fn long_polls_that_begin_together_get_no_later_one_rejected() {
     let cluster = start().await;
     let node = cluster.node(0);
     let poll = async |number: u32| {
@@ -268,7 +268,7 @@ async fn handlers_with_two_calls_keep_the_rate_of_a_declared_pool() {
 }
 
 #[tokio::test]
-async fn a_service_that_turns_slow_gets_no_call_refused() {
+async fn a_service_that_turns_slow_gets_no_call_rejected() {
     let cluster = start().await;
     let node = cluster.node(0);
     let call = async |number| {
@@ -279,7 +279,7 @@ async fn a_service_that_turns_slow_gets_no_call_refused() {
 }
 
 #[tokio::test]
-async fn an_overloaded_actor_refuses_new_work_before_begun_work() {
+async fn an_overloaded_actor_rejects_new_work_before_begun_work() {
     let cluster = start().await;
     let node = cluster.node(0);
     for sort in SORTS {
@@ -294,7 +294,7 @@ async fn an_overloaded_actor_refuses_new_work_before_begun_work() {
 }
 
 #[tokio::test]
-async fn a_limit_refuses_too_many_transfers_before_their_debit() {
+async fn a_limit_rejects_too_many_transfers_before_their_debit() {
     let cluster = start().await;
     let node = cluster.node(0);
     for sort in SORTS {

@@ -74,7 +74,7 @@ async fn offer<'a>(
 }
 
 #[tokio::test]
-async fn an_overloaded_actor_keeps_its_rate_and_refuses_the_rest_at_once() {
+async fn an_overloaded_actor_keeps_its_rate_and_rejects_the_rest_at_once() {
     for_each_actor!(|actor| {
         let actor = actor.within(SECOND);
         let work = |number| actor.work(number).boxed_local();
@@ -97,7 +97,7 @@ async fn an_overloaded_actor_keeps_its_rate_and_refuses_the_rest_at_once() {
 }
 
 #[tokio::test]
-async fn slow_calls_of_the_past_get_no_call_refused() {
+async fn slow_calls_of_the_past_get_no_call_rejected() {
     for_each_actor!(|actor| {
         actor.pause(1000).await.unwrap();
         actor.pause(1000).await.unwrap();
@@ -109,7 +109,7 @@ async fn slow_calls_of_the_past_get_no_call_refused() {
 }
 
 #[tokio::test]
-async fn a_hasty_lookup_gets_no_patient_job_refused() {
+async fn a_hasty_lookup_gets_no_patient_job_rejected() {
     for_each_actor!(|actor| {
         let patient = actor.within(60 * SECOND);
         let work = |_| patient.pause(100).boxed_local();
@@ -161,7 +161,7 @@ async fn a_burst_is_served_as_far_as_it_fits() {
 }
 
 #[tokio::test]
-async fn calls_behind_too_many_slow_casts_are_refused_once_one_has_expired() {
+async fn calls_behind_too_many_slow_casts_are_rejected_once_one_has_expired() {
     for_each_actor!(with casts |actor| {
         (0..40).for_each(|number| actor.cast().work(number).unwrap());
         sleep(1250 * MILLI).await;
@@ -177,7 +177,7 @@ async fn calls_behind_too_many_slow_casts_are_refused_once_one_has_expired() {
 }
 
 #[tokio::test]
-async fn quick_casts_among_slow_ones_get_no_call_refused() {
+async fn quick_casts_among_slow_ones_get_no_call_rejected() {
     for_each_actor!(with casts |actor| {
         (0..16).for_each(|number| actor.cast().work(number).unwrap());
         (0..100).for_each(|_| actor.cast().seconds_left().unwrap());
@@ -189,7 +189,7 @@ async fn quick_casts_among_slow_ones_get_no_call_refused() {
 }
 
 #[tokio::test]
-async fn casts_that_have_turned_quick_get_no_call_refused() {
+async fn casts_that_have_turned_quick_get_no_call_rejected() {
     for_each_actor!(with casts |actor| {
         (0..10).for_each(|_| actor.cast().long(1).unwrap());
         (0..100).for_each(|_| actor.cast().long(0).unwrap());
@@ -200,7 +200,7 @@ async fn casts_that_have_turned_quick_get_no_call_refused() {
 }
 
 #[tokio::test]
-async fn more_refusals_than_a_session_has_numbers_block_no_call() {
+async fn more_rejections_than_a_session_has_numbers_block_no_call() {
     let cluster = start(1).await;
     let actor = cluster.node(0).entity::<AnEntity>("k");
     let work = |number| actor.work(number).boxed_local();

@@ -378,7 +378,7 @@ async fn a_failure_that_is_passed_on_keeps_its_code_and_its_actor() {
 }
 
 #[tokio::test]
-async fn a_refusal_after_a_change_invites_no_retry() {
+async fn a_rejection_after_a_change_invites_no_retry() {
     let cluster = start().await;
     overload(&cluster).await;
     let steps = [Step::Debit, Step::CallBusy];
@@ -396,7 +396,7 @@ async fn a_refusal_after_a_change_invites_no_retry() {
 }
 
 #[tokio::test]
-async fn a_refusal_after_unseen_work_keeps_its_code_and_invites_no_retry() {
+async fn a_rejection_after_unseen_work_keeps_its_code_and_invites_no_retry() {
     let cluster = start().await;
     overload(&cluster).await;
     let steps = [Step::DebitInTask, Step::CallBusy];
@@ -451,7 +451,7 @@ async fn the_rejection_of_a_route_covers_its_calls() {
 }
 
 #[tokio::test]
-async fn an_idempotency_key_runs_a_refused_handler_again_only_if_that_repeats_nothing() -> Result<()> {
+async fn an_idempotency_key_runs_a_rejected_handler_again_only_if_that_repeats_nothing() -> Result<()> {
     let cluster = start().await;
     overload(&cluster).await;
     let ann = cluster.node(0).entity::<Account>("ann");

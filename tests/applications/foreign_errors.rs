@@ -105,7 +105,7 @@ async fn a_helper_fails_as_a_method_does() {
 }
 
 #[test]
-fn rejections_and_refusals_keep_their_meaning() {
+fn rejections_and_rejections_keep_their_meaning() {
     assert_eq!(with_own(Ok(1), Ok(2)).unwrap(), 3);
     assert_eq!(with_own(Err(Error::rejected("no")), Ok(2)).unwrap_err().code(), "rejected");
     assert!(matches!(with_own(Err(Error::NoLeader), Ok(2)), Err(Error::NoLeader)));

@@ -197,7 +197,7 @@ async fn an_identity_reaches_nodes_without_tagged_fields() {
 }
 
 #[tokio::test]
-async fn a_call_with_an_unknown_required_field_is_refused_by_name() {
+async fn a_call_with_an_unknown_required_field_is_rejected_by_name() {
     let cluster = TestCluster::new(2).seed(1).start(house).await;
     cluster.node(0).start_child::<Desk>("a", ()).await.unwrap();
     let name = Name::new("a").unwrap();

@@ -48,7 +48,7 @@ async fn the_first_lease_follows_the_format_and_the_elections() {
 }
 
 #[tokio::test]
-async fn routes_show_the_lease_and_refuse_invalid_ones() {
+async fn routes_show_the_lease_and_reject_invalid_ones() {
     let cluster = TestCluster::new(3).seed(1).start(|node| node).await;
     let http = HttpClient::of(&cluster);
     for (value, expected) in [

@@ -345,7 +345,7 @@ async fn a_limit_on_its_callers_leaves_no_transfer_to_an_overloaded_actor_half_d
 }
 
 #[tokio::test]
-async fn top_and_the_metrics_show_use_waits_refusals_and_tenants() {
+async fn top_and_the_metrics_show_use_waits_rejections_and_tenants() {
     let cluster = start(1, by_prefix(Limit::concurrent(2))).await;
     for number in 0..600 {
         let order = cluster.node(0).entity::<Order>(format!("busy:{number}")).within(SECOND);

@@ -195,7 +195,7 @@ async fn only_marked_methods_have_routes_and_their_comments_describe_them() {
 }
 
 #[test]
-fn the_macro_refuses_the_name_of_each_method_of_a_reference() {
+fn the_macro_rejects_the_name_of_each_method_of_a_reference() {
     let reserved = include_str!("../../macros/block/actor.rs");
     let mut folders = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
     let mut names = Vec::new();

@@ -107,7 +107,7 @@ async fn permitted(client: &HttpClient, request: &str, body: &'static str) -> St
 }
 
 #[tokio::test]
-async fn a_node_that_hands_over_refuses_new_web_sockets() {
+async fn a_node_that_hands_over_rejects_new_web_sockets() {
     let routes = || Router::new().route("/socket", get(async || "open"));
     let cluster = TestCluster::new(2).seed(1).start(move |node| node.routes(routes())).await;
     let client = HttpClient::of(&cluster);
@@ -159,7 +159,7 @@ async fn the_application_gets_the_root_and_all_paths_that_tumen_leaves() {
 }
 
 #[tokio::test]
-async fn a_route_on_a_path_of_tumen_is_refused_at_the_start() {
+async fn a_route_on_a_path_of_tumen_is_rejected_at_the_start() {
     let start =
         |routes| Node::builder("shop", "node-1").listen("127.0.0.1:0").routes_for(Role::Read, routes).start();
     let routes =

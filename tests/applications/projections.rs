@@ -68,7 +68,7 @@ async fn an_outage_loses_neither_trimmed_events_nor_those_of_deleted_entities() 
 }
 
 #[tokio::test]
-async fn lag_is_shown_and_its_limit_refuses_only_that_entity() {
+async fn lag_is_shown_and_its_limit_rejects_only_that_entity() {
     let (cluster, database) = start(Some(1)).await;
     database.set(Fault::Down);
     add(&cluster, "ann", 1..=50).await;

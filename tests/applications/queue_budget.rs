@@ -179,7 +179,7 @@ async fn each_receiver_of_casts_gets_a_share_on_each_way() {
 }
 
 #[tokio::test]
-async fn calls_are_refused_and_the_neighbour_of_a_slow_entity_is_served() {
+async fn calls_are_rejected_and_the_neighbour_of_a_slow_entity_is_served() {
     let cluster = start().await;
     let nodes = [0, 1, 2].map(|number| cluster.node(number));
 
@@ -208,7 +208,7 @@ async fn calls_are_refused_and_the_neighbour_of_a_slow_entity_is_served() {
 }
 
 #[tokio::test]
-async fn a_full_mailbox_leaves_room_for_others_and_its_casts_follow_a_move() {
+async fn a_full_mailbox_leaves_capacity_for_others_and_its_casts_follow_a_move() {
     let cluster = start().await;
     let node = cluster.node(place_of_sink(&cluster));
     assert_eq!(fill(|load| node.cast_name("sink", load)), SHARE);
@@ -262,7 +262,7 @@ async fn two_nodes_that_are_full_of_casts_for_each_other_continue() {
 }
 
 #[tokio::test]
-async fn many_slow_receivers_leave_room_for_an_idle_one() {
+async fn many_slow_receivers_leave_capacity_for_an_idle_one() {
     let cluster = start().await;
     let node = cluster.node(0);
     let mut slow = Vec::new();

@@ -93,17 +93,17 @@ async fn starts_with(part: Part, hidden: Option<Feature>) -> u32 {
 }
 
 #[tokio::test]
-async fn a_refused_task_uses_up_no_restart() {
+async fn a_rejected_task_uses_up_no_restart() {
     assert_eq!(starts_with(Part::Task, None).await, FAILURES + 1);
 }
 
 #[tokio::test]
-async fn a_refused_actor_uses_up_no_restart() {
+async fn a_rejected_actor_uses_up_no_restart() {
     assert_eq!(starts_with(Part::Actor, None).await, FAILURES + 1);
 }
 
 #[tokio::test]
-async fn a_refused_pre_start_uses_up_no_restart() {
+async fn a_rejected_pre_start_uses_up_no_restart() {
     assert_eq!(starts_with(Part::StartOfActor, None).await, FAILURES + 1);
 }
 
@@ -113,6 +113,6 @@ async fn a_rejection_with_the_same_text_counts() {
 }
 
 #[tokio::test]
-async fn an_older_directory_counts_a_refusal() {
+async fn an_older_directory_counts_a_rejection() {
     assert_eq!(starts_with(Part::Task, Some(Feature::RefusedEnds)).await, RESTARTS_MAX + 1);
 }

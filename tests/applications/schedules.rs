@@ -250,7 +250,7 @@ async fn a_clock_that_jumps_causes_no_burst_and_no_stall() {
 }
 
 #[tokio::test]
-async fn mistakes_are_refused_and_the_largest_record_is_stored() {
+async fn mistakes_are_rejected_and_the_largest_record_is_stored() {
     let (cluster, _) = start(1, HOUR).await;
     let set = async |name: &str, times: Schedule| {
         TIMES.set(Some(times));

@@ -242,7 +242,7 @@ async fn a_repeated_key_gets_no_items_of_the_first_reader() {
 }
 
 #[tokio::test]
-async fn an_item_without_room_ends_its_stream() {
+async fn an_item_without_capacity_ends_its_stream() {
     let cluster = start(1).await;
     let room = cluster.node(0).entity::<Room>("a");
     let mut member = room.join().await.unwrap();

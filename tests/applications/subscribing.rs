@@ -115,7 +115,7 @@ async fn a_wait_that_fails_names_the_nodes_and_keeps_the_subscription() {
 }
 
 #[tokio::test]
-async fn entries_leave_room_for_subscriptions_and_a_late_subscriber_learns_its_loss() {
+async fn entries_leave_capacity_for_subscriptions_and_a_late_subscriber_learns_its_loss() {
     let cluster = start().await;
     let node = cluster.node(0);
     let far = node.child::<Crier>("far");

@@ -173,7 +173,7 @@ async fn casts_count_and_keys_share_the_time_of_their_actor() {
 }
 
 #[tokio::test]
-async fn a_backlog_of_casts_is_a_wait_and_its_refusals_count_on_any_node() {
+async fn a_backlog_of_casts_is_a_wait_and_its_rejections_count_on_any_node() {
     let cluster = start(2).await;
     for node in [cluster.node(0), cluster.node(1)] {
         for _ in 0..50 {
@@ -230,7 +230,7 @@ async fn a_hot_entity_and_a_slow_one_stand_out_among_more_than_the_tables_hold()
 }
 
 #[tokio::test]
-async fn every_overloaded_actor_is_listed_counted_and_named_in_its_refusals() {
+async fn every_overloaded_actor_is_listed_counted_and_named_in_its_rejections() {
     let cluster = start(1).await;
     let responses = call_in_pairs(&cluster, &PATHS, 120, 200).await;
 
@@ -272,7 +272,7 @@ async fn a_node_is_as_full_as_its_declared_pool() {
 }
 
 #[tokio::test]
-async fn a_node_is_full_while_many_of_its_workers_refuse() {
+async fn a_node_is_full_while_many_of_its_workers_reject() {
     let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(6).register::<Cache>()).await;
     for nth in 0..900 {
         let node = cluster.node(0);

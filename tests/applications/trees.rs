@@ -73,7 +73,7 @@ async fn an_owner_that_is_still_starting_ends_with_its_node() {
 }
 
 #[tokio::test]
-async fn cycles_foreign_children_and_too_deep_trees_are_refused() {
+async fn cycles_foreign_children_and_too_deep_trees_are_rejected() {
     let cluster = TestCluster::new(1).seed(1).start(setup).await;
     let node = cluster.node(0);
     plant(&node, "0", &[], ChildSpec::new()).await;

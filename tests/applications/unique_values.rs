@@ -79,7 +79,7 @@ fn the_guide_has_this_recipe() {
 }
 
 #[tokio::test]
-async fn an_address_that_the_index_would_refuse_fails_at_the_first_step() {
+async fn an_address_that_the_index_would_reject_fails_at_the_first_step() {
     let setup = |node: tumen::Builder| node.partitions(2).register::<Email>().register::<User>();
     let cluster = TestCluster::new(1).seed(1).start(setup).await;
     let node = cluster.node(0);

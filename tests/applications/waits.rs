@@ -281,7 +281,7 @@ async fn waits_are_neither_failures_nor_load() {
 }
 
 #[tokio::test]
-async fn an_entity_refuses_too_many_different_waits() {
+async fn an_entity_rejects_too_many_different_waits() {
     let cluster = TestCluster::new(1).seed(8).start(shop).await;
     let order = cluster.node(0).entity::<Order>("a").within(LONG);
     let mut waits = JoinSet::new();
@@ -300,7 +300,7 @@ async fn an_entity_refuses_too_many_different_waits() {
 }
 
 #[tokio::test]
-async fn a_cluster_with_older_nodes_refuses_waits() {
+async fn a_cluster_with_older_nodes_rejects_waits() {
     let cluster = TestCluster::new(3).seed(9).start(|node| shop(node).hide_feature(Feature::Waits)).await;
     cluster.deploy(shop);
     cluster.restart(0).await;

@@ -68,7 +68,7 @@ async fn casts_outlast_failing_starts_and_the_stop_of_their_sender() {
 }
 
 #[tokio::test]
-async fn a_full_line_refuses_or_lets_the_sender_wait() {
+async fn a_full_line_rejects_or_lets_the_sender_wait() {
     let (cluster, sender) = start().await;
     let node = cluster.node(sender);
     (0..16_384).for_each(|number| node.cast("k", Append(number)).unwrap());

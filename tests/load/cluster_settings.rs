@@ -184,7 +184,7 @@ fn a_cluster_started_with_a_stronger_mode_is_not_ready_until_it_has_it() {
 
 #[test]
 #[ignore = "a long variant: .ci/full runs it"]
-fn flags_that_change_node_by_node_lock_nobody_out_and_what_is_fixed_is_refused() {
+fn flags_that_change_node_by_node_lock_nobody_out_and_what_is_fixed_is_rejected() {
     let _alone = crate::alone();
     let mut cluster = quick_start(&["--partitions", "16", "--mode", "sync"]);
     let clients = Clients::start(&cluster);

@@ -144,7 +144,7 @@ fn each_half_of_four_nodes_resolves_all_names_and_they_are_unique_after_the_merg
 }
 
 #[test]
-fn settings_that_exclude_availability_are_refused_before_anything_runs() {
+fn settings_that_exclude_availability_are_rejected_before_anything_runs() {
     let flags = ["--consistency", "available"];
     for (more, reason) in [
         (&["--mode", "sync"][..], "requires mode async"),

@@ -60,7 +60,7 @@ fn assert_undisturbed(cluster: &Cluster) {
 }
 
 #[test]
-fn invalid_flags_are_refused() {
+fn invalid_flags_are_rejected() {
     assert_reported(&refused(&["--no-such-flag", "1"]), &["--no-such-flag"]);
     assert_reported(&refused(&["--partitions", "0"]), &["--partitions", "0"]);
     assert_reported(&refused(&["--partitions=-1"]), &["--partitions", "-1"]);

@@ -34,7 +34,7 @@ fn a_long_log_is_cut_and_the_state_is_there_after_all_were_killed() {
 }
 
 #[test]
-fn without_disks_a_cluster_that_stopped_is_gone_and_another_is_founded() {
+fn without_disks_a_cluster_that_stopped_is_gone_and_another_is_bootstrapped() {
     let mut cluster = Cluster::start(3, Options::default().small());
     let before = cluster.wait_until_settled();
     for number in 0..3 {

@@ -83,7 +83,7 @@ fn a_reminder_and_an_activation_wait_for_an_operator() {
 
 #[test]
 #[ignore = "crashes nodes repeatedly: .ci/full runs it"]
-fn a_call_that_is_repeated_is_refused_in_the_end() {
+fn a_call_that_is_repeated_is_rejected_in_the_end() {
     let mut office = Office::start(3, Storage::Disk);
     office.spoil("poison", "overflow");
     office.wait("the call is refused", |office| {

@@ -182,7 +182,7 @@ fn interrupt_in_pause(cluster: &Apps, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_backup_of_a_later_program_is_refused_before_anything_is_deleted() {
+fn a_backup_of_a_later_program_is_rejected_before_anything_is_deleted() {
     let later = Apps::start_with(1, 2, |command, _| {
         command.env(IS_LATER, "1");
     });

@@ -153,7 +153,7 @@ fn an_older_copy_is_noticed_after_its_node_has_served_and_restarted() {
 }
 
 #[test]
-fn a_node_with_an_older_copy_of_its_data_directory_does_not_use_its_former_votes() {
+fn a_node_with_an_older_copy_of_its_data_directory_does_not_use_its_previous_votes() {
     let options = Options::default().disks().flags(&["--mode", "strong", "--partitions", "16"]);
     let mut cluster = Cluster::start(3, options);
     cluster.put(0, "first", "first");

@@ -131,7 +131,7 @@ fn replace(cluster: &mut Cluster, number: usize, other_version: Option<&PathBuf>
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn a_rolling_upgrade_keeps_the_former_default_and_can_be_taken_back() {
+fn a_rolling_upgrade_keeps_the_previous_default_and_can_be_taken_back() {
     let old = tumen_harness::old_program();
     under_load(&mut start_old(&old, options()), |cluster| {
         for number in 0..2 {
@@ -170,7 +170,7 @@ fn an_upgrade_keeps_a_lease_that_a_user_has_set() {
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn an_upgrade_of_all_nodes_at_once_keeps_the_former_default() {
+fn an_upgrade_of_all_nodes_at_once_keeps_the_previous_default() {
     let old = tumen_harness::old_program();
     under_load(&mut start_old(&old, options()), |cluster| {
         (0..3).for_each(|number| cluster.node_mut(number).other_version = None);
@@ -181,7 +181,7 @@ fn an_upgrade_of_all_nodes_at_once_keeps_the_former_default() {
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn an_automatic_lease_has_the_former_default_beside_an_older_node() {
+fn an_automatic_lease_has_the_previous_default_beside_an_older_node() {
     let old = tumen_harness::old_program();
     under_load(&mut Cluster::start(3, options()), |cluster| {
         replace(cluster, 2, Some(&old));

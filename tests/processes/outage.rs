@@ -168,7 +168,7 @@ fn small_clusters_with_enough_nodes_for_their_replicas_are_healthy() {
 }
 
 #[test]
-fn a_node_of_another_mode_is_refused_and_the_difference_is_reported_once() {
+fn a_node_of_another_mode_is_rejected_and_the_difference_is_reported_once() {
     let mut cluster = Cluster::prepare(2, Options::default().flags(&["--mode", "sync"]));
     cluster.node_mut(1).forget_flags(&["--mode"]);
     cluster.node_mut(1).flag(&["--mode", "strong"]);

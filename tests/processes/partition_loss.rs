@@ -320,7 +320,7 @@ fn a_replica_that_returns_after_an_accepted_loss_is_set_aside() {
 }
 
 #[test]
-fn a_loss_that_is_refused_without_a_majority_leaves_a_damaged_replica_as_it_is() {
+fn a_loss_that_is_rejected_without_a_majority_leaves_a_damaged_replica_as_it_is() {
     let flags = ["--mode", "strong", "--partitions", "1", "--replication", "1", "--memory-budget", "2MB"];
     let mut cluster = Cluster::start(3, Options::default().disks().flags(&flags));
     let holder = copies(&cluster, 0, "partition-0")[0];

@@ -119,7 +119,7 @@ fn all_calls_reach_the_one_node_that_can_run_their_kind() {
 }
 
 #[test]
-fn the_flag_makes_a_caller_and_is_refused_without_seeds_or_over_data() {
+fn the_flag_makes_a_caller_and_is_rejected_without_seeds_or_over_data() {
     let mut cluster = Cluster::start(1, Options::default().small().disks());
     let caller = cluster.add(&[0]);
     cluster.node_mut(caller).flag(&["--caller"]);

@@ -167,7 +167,7 @@ fn a_founder_whose_data_directory_was_emptied_rejoins() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it relies on the proof of crashes")]
-fn after_a_full_stop_without_disks_one_cluster_is_founded() {
+fn after_a_full_stop_without_disks_one_cluster_is_bootstrapped() {
     let mut cluster = readme(Options::default());
     let previous = wait_until_healthy(&cluster);
     (0..3).for_each(|number| cluster.kill9(number));
@@ -189,7 +189,7 @@ fn tumen(cluster: &Cluster, node: usize, args: &[&str]) -> String {
 }
 
 #[test]
-fn silence_founds_nothing_and_two_clusters_that_meet_report_it() {
+fn silence_bootstraps_nothing_and_two_clusters_that_meet_report_it() {
     let mut cluster = readme(Options::default().disks().flags(&["--mode", "strong"]));
     let id = wait_until_healthy(&cluster);
     // The other nodes are stopped, and their disks may still have the cluster's data.

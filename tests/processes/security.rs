@@ -104,19 +104,19 @@ fn refusal(cluster: &mut Cluster, certs: &Path, name: Option<&str>) -> String {
 }
 
 #[test]
-fn a_node_without_tls_is_refused() {
+fn a_node_without_tls_is_rejected() {
     assert_refused(pair().0, ["it connects without TLS", "it uses TLS and this node does not"]);
 }
 
 #[test]
-fn a_caller_without_a_certificate_is_refused() {
+fn a_caller_without_a_certificate_is_rejected() {
     let (mut cluster, certs) = pair();
     assert_eq!(refusal(&mut cluster, &certs, None), "received fatal alert: CertificateRequired");
     wait_for_log(&cluster, 0, "it presented no certificate");
 }
 
 #[test]
-fn a_certificate_of_another_authority_is_refused_in_both_directions() {
+fn a_certificate_of_another_authority_is_rejected_in_both_directions() {
     let unknown = "is not signed by an authority";
     let refused = "it refuses this node's certificate";
     for dialler_trusts in [true, false] {
@@ -130,7 +130,7 @@ fn a_certificate_of_another_authority_is_refused_in_both_directions() {
 }
 
 #[test]
-fn an_expired_certificate_is_refused_by_others_and_by_its_own_node() {
+fn an_expired_certificate_is_rejected_by_others_and_by_its_own_node() {
     let (mut cluster, certs) = pair();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -153,7 +153,7 @@ fn an_expired_certificate_is_refused_by_others_and_by_its_own_node() {
 
 /// A node checks its own certificate. So here a tunnel adds the certificate of node-3 to the connection of node-2.
 #[test]
-fn the_certificate_of_another_node_is_refused() {
+fn the_certificate_of_another_node_is_rejected() {
     let (mut cluster, certs) = pair();
     tumen(&cluster, "certs issue node-3").unwrap();
     let tunnel = ports::listen();

@@ -231,7 +231,7 @@ fn lines(log: &str, target: &str) -> Vec<Json> {
 }
 
 #[test]
-fn a_token_is_replaced_and_changes_and_refusals_leave_audit_lines() {
+fn a_token_is_replaced_and_changes_and_rejections_leave_audit_lines() {
     let mut cluster = Cluster::prepare(1, Options::default().alone());
     let file = cluster.dir().join("token");
     write(&file, "the token of last year");

@@ -101,7 +101,7 @@ fn lost_readers_leave_their_room_and_a_stalled_one_delays_no_stop() {
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn streams_are_refused_beside_an_older_node() {
+fn streams_are_rejected_beside_an_older_node() {
     if own_process::has_passed() {
         return;
     }

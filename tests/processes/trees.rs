@@ -156,7 +156,7 @@ fn a_large_tree_ends_with_its_owner() {
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn owned_children_are_refused_beside_an_older_node_and_stored_ones_are_kept() {
+fn owned_children_are_rejected_beside_an_older_node_and_stored_ones_are_kept() {
     // The nodes run this test too, without the variable, and don't return from here.
     let mut cluster = start_application(run_node);
     let old = tumen_harness::old_program().display().to_string();

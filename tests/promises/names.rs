@@ -167,7 +167,7 @@ fn concurrent_starts_from_all_nodes_give_one_instance() {
 }
 
 #[test]
-fn bad_input_gets_an_answer_that_says_what_is_wrong() {
+fn bad_input_gets_a_response_that_says_what_is_wrong() {
     let cluster = three();
     start(&cluster, 0, "one", &json!({}));
     let long = "n".repeat(1025);

@@ -105,7 +105,7 @@ async fn callers_come_stop_crash_and_freeze_without_a_move_a_vote_a_child_or_a_c
 }
 
 #[tokio::test]
-async fn a_caller_founds_nothing_and_follows_a_cluster_that_restarts_or_is_founded_anew() {
+async fn a_caller_bootstraps_nothing_and_follows_a_cluster_that_restarts_or_is_bootstrapped_anew() {
     for has_disks in [true, false] {
         let cluster = TestCluster::new(1).seed(3);
         let cluster = if has_disks { cluster.disks() } else { cluster }.start(server).await;

@@ -104,7 +104,7 @@ async fn a_field_is_added_and_the_deploy_is_taken_back_and_nothing_is_lost() {
 }
 
 #[tokio::test]
-async fn a_state_is_migrated_when_it_is_used_and_only_that_entity_is_closed_to_the_former_version() {
+async fn a_state_is_migrated_when_it_is_used_and_only_that_entity_is_closed_to_the_previous_version() {
     let cluster = TestCluster::new(3).seed(4).start(first).await;
     let visit = async |guest: &str| cluster.node(0).entity::<First>(guest).call(Visit).await;
     assert_eq!((visit("ann").await.unwrap(), visit("ben").await.unwrap()), (1, 1));

@@ -13,7 +13,7 @@ use self::application::*;
 use crate::SECOND;
 
 #[tokio::test]
-async fn full_queues_refuse_immediately_and_recover() {
+async fn full_queues_reject_immediately_and_recover() {
     let cluster = start(1, 1).await;
     let begun = Instant::now();
     let call = async |key: String, nth: usize, time: Duration| {

@@ -156,7 +156,7 @@ async fn callers_that_leave_are_healthy() {
 }
 
 #[tokio::test]
-async fn a_refusal_that_a_handler_passes_on_counts() {
+async fn a_rejection_that_a_handler_passes_on_counts() {
     let cluster = &start().await;
     let node = &cluster.node(0);
     assert_reported(cluster, "cart", call!(|_| node.entity::<Cart>("k").pass_on())).await;

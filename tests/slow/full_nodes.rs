@@ -192,13 +192,13 @@ async fn refuses_and_resumes(cluster: TestCluster, resource: &str, setting: &'st
 }
 
 #[tokio::test]
-async fn full_disks_of_a_majority_refuse_growth_until_data_is_deleted() {
+async fn full_disks_of_a_majority_reject_growth_until_data_is_deleted() {
     refuses_and_resumes(TestCluster::new(3).seed(1).disks().start(application).await, "disk", "disk_limit")
         .await;
 }
 
 #[tokio::test]
-async fn full_memory_of_a_majority_refuses_growth_until_data_is_deleted() {
+async fn full_memory_of_a_majority_rejects_growth_until_data_is_deleted() {
     refuses_and_resumes(TestCluster::new(3).seed(2).start(application).await, "memory", "memory_limit").await;
 }
 
@@ -248,7 +248,7 @@ async fn exceed_limit(cluster: &TestCluster) -> usize {
 }
 
 #[tokio::test]
-async fn a_full_minority_refuses_nothing_and_counts_again_after_deletions() {
+async fn a_full_minority_rejects_nothing_and_counts_again_after_deletions() {
     for (builder, setting) in
         [(TestCluster::new(3).disks(), "disk_limit"), (TestCluster::new(3), "memory_limit")]
     {

@@ -194,7 +194,7 @@ async fn post(cluster: &TestCluster, node: usize, name: &str, key: &str, json: &
 }
 
 #[tokio::test]
-async fn a_retry_with_maps_and_sets_gets_the_first_reply_and_another_message_is_refused() {
+async fn a_retry_with_maps_and_sets_gets_the_first_reply_and_another_message_is_rejected() {
     let cluster = TestCluster::new(3).seed(1).start(first).await;
     let json = r#"{"items": {"a": [[1, 2, 3, 4]], "b": [], "c": [[5, 6], [7, 8]], "d": []}}"#;
     let reordered =
@@ -238,7 +238,7 @@ async fn a_retry_gets_the_first_reply_after_a_deploy_has_added_a_field_or_taken_
 }
 
 #[tokio::test]
-async fn refusals_of_the_runtime_are_not_stored_and_those_of_a_handler_are() {
+async fn rejections_of_the_runtime_are_not_stored_and_those_of_a_handler_are() {
     let cluster = TestCluster::new(3).seed(3).start(first).await;
     let node = cluster.node(0);
     let need = async || {
@@ -282,7 +282,7 @@ async fn a_key_belongs_to_one_entity_or_one_key_of_a_worker() {
 }
 
 #[tokio::test]
-async fn full_keys_refuse_only_new_keys_and_health_names_the_limit() {
+async fn full_keys_reject_only_new_keys_and_health_names_the_limit() {
     let cluster = TestCluster::new(2).seed(5).old_format().start(|node| first(node).replication(1)).await;
     let other = 1 - cluster.primary_of("ann");
     let node = cluster.node(1 - other);

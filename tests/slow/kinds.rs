@@ -191,7 +191,7 @@ async fn an_application_with_stored_entities_adds_a_worker_and_loses_and_regains
 }
 
 #[tokio::test]
-async fn a_cluster_that_was_founded_without_replicated_state_gets_entities_or_workers() {
+async fn a_cluster_that_was_bootstrapped_without_replicated_state_gets_entities_or_workers() {
     for kinds in [&[Kind::Wallet], &[Kind::Credits]] {
         let mut deploys = Deploys::start(3, 4, &[]).await;
         deploys.deploy(kinds).await;

@@ -120,7 +120,7 @@ impl EntityQuery<Total> for Account {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_version_0_1_1_opens_with_a_further_kind_and_is_refused_without_one_of_its_own() {
+async fn data_of_version_0_1_1_opens_with_a_further_kind_and_is_rejected_without_one_of_its_own() {
     if own_process::has_passed() {
         return;
     }

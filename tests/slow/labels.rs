@@ -218,7 +218,7 @@ async fn http_shows_labels_and_a_restore_keeps_them_without_their_node() {
 }
 
 #[tokio::test]
-async fn invalid_labels_are_refused() {
+async fn invalid_labels_are_rejected() {
     let resolve = |labels: &str| {
         let mut layer = Layer::new(Source::Flag);
         layer.say("name", &["a".to_owned()]);

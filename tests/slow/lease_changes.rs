@@ -123,7 +123,7 @@ async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
 }
 
 #[tokio::test]
-async fn a_cluster_in_the_old_format_keeps_the_former_default() {
+async fn a_cluster_in_the_old_format_keeps_the_previous_default() {
     let cluster = TestCluster::new(1).seed(1).old_format().start(setup).await;
     cluster.upgrade().await;
     sleep(70 * SECOND).await;

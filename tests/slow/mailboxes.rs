@@ -107,7 +107,7 @@ async fn a_slow_child_handles_all_casts_from_its_own_node_and_from_another() {
 }
 
 #[tokio::test]
-async fn senders_wait_for_room_and_a_full_mailbox_loses_no_accepted_cast() {
+async fn senders_wait_for_capacity_and_a_full_mailbox_loses_no_accepted_cast() {
     let (cluster, host) = start(2).await;
     let hang = cluster.inject(Injection::hang().message::<Grind>().times(1));
     let local = cluster.node(host);
@@ -221,7 +221,7 @@ async fn health_names_a_child_whose_calls_expire_behind_casts() {
 }
 
 #[tokio::test]
-async fn health_names_a_child_whose_calls_are_refused_behind_casts() {
+async fn health_names_a_child_whose_calls_are_rejected_behind_casts() {
     let (cluster, host) = start(7).await;
     let sender = cluster.node((host + 1) % 3);
     (0..1000).for_each(|number| sender.cast_name("mill", Grind(number, SLOW)).unwrap());

@@ -174,7 +174,7 @@ async fn missing_and_misspelt_zones_are_reported() {
 }
 
 #[tokio::test]
-async fn the_route_answers_for_nodes_and_refuses_what_it_does_not_know() {
+async fn the_route_answers_for_nodes_and_rejects_what_it_does_not_know() {
     let cluster = start(3, "abc", setup).await;
     assert_eq!(get(&cluster, "/cluster/ok-to-stop?nodes=node-1").await.1["ok"], true);
     let (_, two) = get(&cluster, "/cluster/ok-to-stop?nodes=node-1,node-2").await;

@@ -236,7 +236,7 @@ async fn types_move_into_a_module_while_a_member_knows_only_paths() {
 }
 
 #[tokio::test]
-async fn the_refusal_of_an_unknown_type_names_the_message() {
+async fn the_rejection_of_an_unknown_type_names_the_message() {
     let cluster = TestCluster::new(2).seed(5).start(first::register).await;
     cluster.deploy(|node| node.entity::<Sum>(|e| e).replicated::<Sum>(|w| w).partitions(3));
     cluster.restart(1).await;
@@ -308,7 +308,7 @@ async fn types_that_differ_only_in_their_modules_are_never_confused() {
 }
 
 #[tokio::test]
-async fn two_types_with_one_name_are_refused_at_start() {
+async fn two_types_with_one_name_are_rejected_at_start() {
     let node =
         first::register(Node::builder("a", "b")).worker::<twins::Doubler>(|w| w.handles::<twins::Named>());
     assert_fails(node.start().await, "all have the name \"Add\"");

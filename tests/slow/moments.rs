@@ -172,7 +172,7 @@ async fn keys_reach_other_partitions_and_keep_the_life_that_they_had_left() {
 }
 
 #[tokio::test]
-async fn repeated_work_has_its_former_ids_and_later_work_has_new_ones() {
+async fn repeated_work_has_its_previous_ids_and_later_work_has_new_ones() {
     let cluster = start(|node| node).await;
     let node = cluster.any_node();
     // Directly from a schedule, through its messages, and from a delayed message.
@@ -226,7 +226,7 @@ async fn a_cluster_that_awaits_its_restore_runs_nothing_before_it() {
 }
 
 #[tokio::test]
-async fn tokens_exceed_those_that_the_former_cluster_issued_after_the_founding() {
+async fn tokens_exceed_those_that_the_previous_cluster_issued_after_the_bootstrap() {
     let original = start(|node| node).await;
     original.advance(10 * MINUTE).await;
     original.rolling_restart().await;

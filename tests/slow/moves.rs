@@ -366,7 +366,7 @@ async fn small_sets_share_the_nodes_and_a_moved_shard_stays() {
 }
 
 #[tokio::test]
-async fn a_shard_swaps_within_its_set_or_is_refused() {
+async fn a_shard_swaps_within_its_set_or_is_rejected() {
     let cluster = TestCluster::new(1).seed(1).start(|node| setup(node).shards::<Tenant>("set", 4, 0)).await;
     let name = cluster.wait_for_shards().await[0].shards[0].name.clone();
     let node = cluster.node(0);

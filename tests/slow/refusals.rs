@@ -120,7 +120,7 @@ impl NewShop {
 }
 
 #[tokio::test]
-async fn a_refusal_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messages_wait() -> Result<()> {
+async fn a_rejection_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messages_wait() -> Result<()> {
     let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<NewShop>()).await;
     cluster.node(0).entity::<NewShop>("Item").fill().await?;
     cluster.deploy(|node| node.partitions(1).register::<OldShop>());
@@ -148,7 +148,7 @@ async fn a_refusal_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messa
 }
 
 #[tokio::test]
-async fn a_rejection_is_no_refusal_whatever_its_text() -> Result<()> {
+async fn a_rejection_is_no_rejection_whatever_its_text() -> Result<()> {
     let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(1).register::<OldShop>()).await;
     let texts = [
         "a node is full: of tea",

@@ -155,7 +155,7 @@ async fn many_entities_log_few_lines() {
 }
 
 #[tokio::test]
-async fn a_stored_schedule_whose_days_change_is_named_once_and_skips_its_former_next_run() {
+async fn a_stored_schedule_whose_days_change_is_named_once_and_skips_its_previous_next_run() {
     let (cluster, _other, _guard) = start().await;
     upgrade(&cluster, "0 0 12 ? * 2-6 *").await;
     assert_lines(&lines().await, &[&["WARN", "other days", "job", "work"], &["next=\"Mon 2027-01-04"]]);
@@ -167,7 +167,7 @@ async fn a_stored_schedule_whose_days_change_is_named_once_and_skips_its_former_
 }
 
 #[tokio::test]
-async fn a_stored_schedule_that_would_be_refused_is_named_and_continues() {
+async fn a_stored_schedule_that_would_be_rejected_is_named_and_continues() {
     let (cluster, _other, _guard) = start().await;
     let times = "0 0 12 * * 2-6 *";
     upgrade(&cluster, times).await;

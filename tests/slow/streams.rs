@@ -80,7 +80,7 @@ async fn stalled_readers_of_large_items_are_cut_at_the_limit_of_bytes() {
 }
 
 #[tokio::test]
-async fn a_full_node_refuses_streams_before_their_handlers() {
+async fn a_full_node_rejects_streams_before_their_handlers() {
     let cluster = TestCluster::new(2).seed(1).start(setup).await;
     cluster.wait_for_shards().await;
     let owner = cluster.owner_of("builds", "a");

@@ -237,7 +237,7 @@ async fn only_data_without_a_place_in_the_state_limits_further_changes() {
 }
 
 #[tokio::test]
-async fn a_large_state_keeps_unknown_fields_and_refuses_changes() {
+async fn a_large_state_keeps_unknown_fields_and_rejects_changes() {
     // The old version finds the field in a state snapshot, or in the log.
     for wasted in [17, 0] {
         let cluster = start().await;
@@ -265,7 +265,7 @@ async fn a_large_state_keeps_unknown_fields_and_refuses_changes() {
 }
 
 #[tokio::test]
-async fn a_worker_with_its_own_format_keeps_unknown_fields_and_then_refuses_changes() {
+async fn a_worker_with_its_own_format_keeps_unknown_fields_and_then_rejects_changes() {
     // The old version finds the field in a state snapshot, or in the log.
     for wasted in [6, 0] {
         let cluster = TestCluster::new(1).seed(1).disks().start(new_json::register).await;

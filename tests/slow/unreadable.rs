@@ -234,7 +234,7 @@ impl Handle<Set> for Lengths {
 }
 
 #[tokio::test]
-async fn a_change_that_does_not_read_back_is_refused_and_stops_no_replica() {
+async fn a_change_that_does_not_read_back_is_rejected_and_stops_no_replica() {
     let cluster =
         TestCluster::new(3).seed(14).start(|node| node.replicated::<Lengths>(|w| w.handles::<Set>())).await;
     assert_fails(cluster.node(0).call("any", Set(Vec::new())).await, "a change would not read back");

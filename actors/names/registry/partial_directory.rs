@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_does_not_continue_the_former_ones_is_rejected() {
+    fn a_part_that_does_not_continue_the_previous_ones_is_rejected() {
         let table = table(100, 0);
         let Some(AssemblyResult::Incomplete(first)) = next(&table, None) else { panic!("it is long") };
         let part = table.part(directory(), Some(first.progress()));

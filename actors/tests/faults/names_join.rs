@@ -358,7 +358,7 @@ async fn a_node_that_was_not_alone_does_not_drop_its_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_new_cluster_disappears_founds_another_and_keeps_its_names() {
+async fn a_node_whose_new_cluster_disappears_bootstraps_another_and_keeps_its_names() {
     let world = SimulatedNetwork::new(760, NetworkConditions::default());
     let nodes = two_founders(&world).await;
     let left = nodes[1].snapshots().cluster();

@@ -66,7 +66,7 @@ async fn three_nodes_share_65_536_partitions_with_three_replicas_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_too_large_is_refused_with_its_size() {
+async fn a_snapshot_that_is_too_large_is_rejected_with_its_size() {
     crate::nodes::show_logs();
     let world = SimulatedNetwork::new(2, NetworkConditions::default());
     let mut running = Vec::new();

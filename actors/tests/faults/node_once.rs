@@ -230,7 +230,7 @@ async fn a_caller_that_goes_away_leaves_no_gap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idempotency_key_for_a_worker_without_a_log_is_refused() {
+async fn an_idempotency_key_for_a_worker_without_a_log_is_rejected() {
     let world = SimulatedNetwork::new(20, NetworkConditions::default());
     let nodes = crate::nodes::cluster(&world, 1).await;
     let keyed = CallOptions { idempotency_key: Some(IdempotencyKey::new("once").unwrap()), ..options() };

@@ -137,7 +137,7 @@ async fn too_many_failures_in_a_row_are_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_factory_that_refuses_fails_panics_or_never_returns_leaves_nothing() {
+async fn a_factory_that_rejects_fails_panics_or_never_returns_leaves_nothing() {
     let world = SimulatedNetwork::new(205, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;
     for args in ["ignore", "fail", "panic", "never"] {
@@ -270,7 +270,7 @@ async fn a_node_that_stops_hands_its_children_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_of_an_unknown_kind_is_refused_until_a_node_with_that_kind_joins() {
+async fn a_child_of_an_unknown_kind_is_rejected_until_a_node_with_that_kind_joins() {
     let world = SimulatedNetwork::new(210, NetworkConditions::default());
     let mut settings = crate::nodes::counting_child::named(&world, 1, &[], 1);
     settings.child_kinds = tumen_actors::names::children::child::ChildKinds::default();
@@ -390,7 +390,7 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_node_that_takes_children_a_start_is_refused_and_nothing_is_tracked() {
+async fn without_a_node_that_takes_children_a_start_is_rejected_and_nothing_is_tracked() {
     let world = SimulatedNetwork::new(213, NetworkConditions::default());
     let mut nodes = Vec::new();
     for at in 1..=3 {

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_changed_is_read_from_text_and_the_rest_is_refused_with_the_way_out() {
+    fn what_can_be_changed_is_read_from_text_and_the_rest_is_rejected_with_the_way_out() {
         assert_eq!(ClusterSetting::parse("mode", "strong"), Ok(ClusterSetting::Mode(Mode::Strong)));
         assert_eq!(ClusterSetting::parse("replication", "16"), Ok(ClusterSetting::Replication(16)));
         for (name, value, part) in [

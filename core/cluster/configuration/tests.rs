@@ -78,7 +78,7 @@ fn a_write_that_is_sent_twice_takes_effect_once() {
 }
 
 #[test]
-fn a_repeated_write_older_than_the_remembered_ids_is_refused() {
+fn a_repeated_write_older_than_the_remembered_ids_is_rejected() {
     let mut all = Configuration::default();
     let first = Write { known: ConfigVersion::ZERO, ..set(1, "a", "1") };
     assert_eq!(all.write(&first), applied(1));

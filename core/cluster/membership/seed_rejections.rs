@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn joining_is_hopeless_only_after_all_seeds_refused_for_long() {
+    fn joining_is_hopeless_only_after_all_seeds_rejected_for_long() {
         let mut refusals = refusals();
         refusals.handle_refused(at(1), "a:1", &PeerRejection::Cookie);
         refusals.handle_refused(at(11), "a:1", &PeerRejection::Cookie);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn temporary_refusals_are_retried() {
+    fn temporary_rejections_are_retried() {
         for end in [
             |r: &mut SeedRejections| r.handle_not_refused("a:1"),
             |r: &mut SeedRejections| {

@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_address_is_dialled_several_times_a_second_and_one_that_refuses_is_not() {
+    fn a_silent_address_is_dialled_several_times_a_second_and_one_that_rejects_is_not() {
         let mut schedule = schedule_of("b");
         schedule.handle_seed_added(at(0), "x:1");
         let target = schedule.take_due_dials(at(0))[0].target.clone();

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_both_sides_as_the_dialling_node_sees_them() {
+    fn rejections_name_both_sides_as_the_dialling_node_sees_them() {
         let shop = ClusterName::new("shop").unwrap();
         let bar = ClusterName::new("bar").unwrap();
         let rejection = PeerRejection::Cluster { ours: shop, theirs: bar };

@@ -138,7 +138,7 @@ fn a_value_takes_its_unknown_data_to_another_place() {
 }
 
 #[test]
-fn an_ambiguous_change_is_refused() {
+fn an_ambiguous_change_is_rejected() {
     let unclear = |err: Error| assert!(err.to_string().contains("unclear"), "{err}");
     unclear(
         changed_by(&vec![refunded(1), refunded(2)], |old: &mut Vec<OldStatus>| old.truncate(1)).unwrap_err(),
@@ -378,7 +378,7 @@ fn a_replica_keeps_the_unknown_data_of_its_state_and_of_later_changes() {
 }
 
 #[test]
-fn a_primary_adds_unknown_data_to_a_change_that_replaces_it_or_refuses_the_change() {
+fn a_primary_adds_unknown_data_to_a_change_that_replaces_it_or_rejects_the_change() {
     let stored = (1..=2).map(|key| (key, order(1, "first", refunded(key.into())))).collect();
     let mut primary = Replica::new(&stored);
     let mut replica = Replica::new(&stored);

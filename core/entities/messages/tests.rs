@@ -31,7 +31,7 @@ const fn at(millis: u64) -> MonotonicTime {
 }
 
 #[test]
-fn a_letter_returns_once_and_only_to_an_entity() {
+fn a_message_returns_once_and_only_to_an_entity() {
     let back = letter("b/2", b"x").returned(UnixMillis(9), "").unwrap();
     assert_eq!((back.to, back.from, back.is_returned()), ("a/1", "b/2", true));
     assert_eq!(back.returned(UnixMillis(9), "no"), None);
@@ -68,7 +68,7 @@ fn moves_and_marks_read_back() {
 }
 
 #[test]
-fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_letter() {
+fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_message() {
     let mut outbox = Outbox::default();
     let targets =
         |batches: Vec<(u32, Vec<_>)>| Vec::from_iter(batches.iter().map(|(to, all)| (*to, all.len())));
@@ -91,7 +91,7 @@ fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_letter() {
 }
 
 #[test]
-fn pauses_grow_and_end_with_their_letter() {
+fn pauses_grow_and_end_with_their_message() {
     let mut inboxes = Inboxes::default();
     let mut now = at(0);
     let mut pauses = Vec::new();
@@ -157,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn a_letter_reads_back_and_no_part_of_one_panics(key in ".{1,20}", reason in ".{0,20}", body: Vec<u8>, cut: usize) {
+    fn a_message_reads_back_and_no_part_of_one_panics(key in ".{1,20}", reason in ".{0,20}", body: Vec<u8>, cut: usize) {
         let to = format!("b/{key}");
         let letter = DurableMessage { rejection: &reason, cause: &reason, ..letter(&to, &body) };
         let bytes = letter.encode();

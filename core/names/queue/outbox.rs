@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_casts_keep_their_order_and_delay_no_other_actor() {
+    fn rejected_casts_keep_their_order_and_delay_no_other_actor() {
         let mut outbox = Outbox::default();
         (0..3).for_each(|_| outbox.push(cast(7)).unwrap());
         assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [1, 2, 3]);

@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_of_much_that_is_not_there_is_refused_at_once() {
+    fn a_promise_of_much_that_is_not_there_is_rejected_at_once() {
         for count in [CHANGES_MAX as u64, u64::MAX] {
             let mut bytes = BytesMut::new();
             bytes.put_u8(CHANGES);

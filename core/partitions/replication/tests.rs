@@ -272,7 +272,7 @@ fn a_replica_keeps_its_store_id_if_no_acknowledged_entry_can_be_missing() {
 }
 
 #[test]
-fn a_seal_cuts_no_log_and_refuses_the_former_epoch_whether_the_replica_counts_or_not() {
+fn a_seal_cuts_no_log_and_rejects_the_previous_epoch_whether_the_replica_counts_or_not() {
     let entry = |epoch| ReplicatedEntry { epoch: Epoch(epoch), body: Body::Data(data()) };
     let append = |in_sync_store_id| Request::Append {
         fence: fence(1),

@@ -337,7 +337,7 @@ fn a_session_is_left_before_it_can_expire() {
 }
 
 #[test]
-fn a_refused_opening_fails_all_waiting_requests() {
+fn a_rejected_opening_fails_all_waiting_requests() {
     let mut client = client();
     client.handle_request(seconds(1), RequestTicket(1));
     let refused = Action::Fail { ticket: RequestTicket(1), failure: CallError::Overloaded };
@@ -438,7 +438,7 @@ fn a_key_with_a_note_is_found_by_a_release_that_knows_no_notes() {
 }
 
 #[test]
-fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_refused_it() {
+fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_rejected_it() {
     let mut log = KeyedLog::new(default_limits());
     // A failover truncated the log between a note and its key.
     log.append(&note("ben", 9).entry(KeyDigest::of(b"k").unwrap(), LogPosition::new(Epoch::ZERO, 2)));

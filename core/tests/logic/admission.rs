@@ -71,14 +71,14 @@ fn one_stall_changes_no_cost() {
 }
 
 #[test]
-fn two_slow_handlers_get_no_call_refused_that_has_time_to_spare() {
+fn two_slow_handlers_get_no_call_rejected_that_has_time_to_spare() {
     let waiting = call(SLOW, 2000, 5000);
     assert!(overloaded(&[1900, 3000]).handle_turn(at(5000), waiting, || true));
     assert!(!overloaded(&[1900, 3000, 1900, 3000]).handle_turn(at(5000), waiting, || true));
 }
 
 #[test]
-fn an_idle_actor_refuses_nothing() {
+fn an_idle_actor_rejects_nothing() {
     let mut admission = overloaded(&[9000; 4]);
     let call = call(SLOW, 5000, 10);
     assert!(admission.handle_arrived(call, || true));
@@ -87,7 +87,7 @@ fn an_idle_actor_refuses_nothing() {
 }
 
 #[test]
-fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
+fn an_actor_that_is_never_idle_tries_a_rejected_method_again() {
     let mut admission = overloaded(&[6000; 4]);
     admission.handle_waiting_casts(at(5000), Duration::from_secs(60), Duration::from_secs(600));
     let first = (5..60).find(|second| admission.handle_arrived(call(SLOW, second * 1000, 5000), || true));
@@ -160,7 +160,7 @@ fn an_actor_with_short_steps_gets_its_share_of_full_threads() {
 }
 
 #[test]
-fn full_threads_refuse_only_after_a_call_of_the_method_was_overdue() {
+fn full_threads_reject_only_after_a_call_of_the_method_was_overdue() {
     let second = Duration::from_secs(1);
     let cost = |_| Duration::from_millis(10);
     let mut slices = Slices::default();
@@ -219,7 +219,7 @@ fn uneven_handlers_keep_their_capacity_under_any_load() {
 }
 
 #[test]
-fn slow_calls_of_the_past_get_no_call_refused() {
+fn slow_calls_of_the_past_get_no_call_rejected() {
     // With six, the actor was overloaded.
     for (cold_count, burst_at) in [(2, 0), (2, 1500), (2, 2001), (2, 7000), (6, 9000)] {
         let mut calls = vec![slow(0, 1000); cold_count];
@@ -229,7 +229,7 @@ fn slow_calls_of_the_past_get_no_call_refused() {
 }
 
 #[test]
-fn a_hasty_caller_gets_no_patient_one_refused() {
+fn a_hasty_caller_gets_no_patient_one_rejected() {
     let mut calls = vec![slow(0, 1000); 2];
     for now in 7000..7100 {
         calls.push(slow(now, 20));
@@ -255,7 +255,7 @@ fn a_patient_burst_that_fits_loses_no_call_to_a_quick_method() {
 }
 
 #[test]
-fn nothing_is_refused_where_a_plain_queue_has_time_to_spare() {
+fn nothing_is_rejected_where_a_plain_queue_has_time_to_spare() {
     let mut relaxed_mixes = 0;
     let mut plain_answers = 0;
     let mut responses = 0;

@@ -390,7 +390,7 @@ fn a_hundred_joins_and_leaves_in_a_row_move_the_bound_each_time() {
 }
 
 #[test]
-fn extreme_problems_are_solved_or_refused_and_never_panic() {
+fn extreme_problems_are_solved_or_rejected_and_never_panic() {
     let nodes: Vec<_> =
         (0..3).map(|n| Candidate { weight: u32::MAX - n, ..Candidate::new(name(n as usize)) }).collect();
     let layout = assign(&Problem::new(&nodes, 65_536, 2));

@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn a_truncated_list_is_refused(values in any_values()) {
+    fn a_truncated_list_is_rejected(values in any_values()) {
         let bytes = list(&values);
         for end in 0..bytes.len() {
             prop_assert_eq!(fields::read(&mut &bytes[..end], []), Err(FieldError::Malformed));
@@ -70,7 +70,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_refused_or_kept_exactly(bytes in vec(prop_oneof![5 => 0..5_u8, 1 => any::<u8>()], 0..40)) {
+    fn arbitrary_bytes_are_rejected_or_kept_exactly(bytes in vec(prop_oneof![5 => 0..5_u8, 1 => any::<u8>()], 0..40)) {
         let mut rest = &bytes[..];
         if let Ok(([], unknown)) = fields::read(&mut rest, []) {
             let mut again = BytesMut::new();
@@ -106,7 +106,7 @@ proptest! {
 }
 
 #[test]
-fn an_unknown_required_field_is_refused_by_name() {
+fn an_unknown_required_field_is_rejected_by_name() {
     let priority = Field::required(9, "priority");
     let mut bytes = BytesMut::new();
     priority.put(b"high", &mut bytes);
@@ -117,7 +117,7 @@ fn an_unknown_required_field_is_refused_by_name() {
 }
 
 #[test]
-fn a_repeated_tag_is_refused() {
+fn a_repeated_tag_is_rejected() {
     assert_eq!(fields::read(&mut &[1, 0, 1, 0, 0][..], [Field::optional(1)]), Err(FieldError::Malformed));
 }
 

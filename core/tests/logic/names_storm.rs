@@ -39,7 +39,7 @@ fn is_detected(flaw: Flaw) {
 }
 
 #[test]
-fn commands_of_a_former_primary_would_start_a_second_instance() {
+fn commands_of_a_previous_primary_would_start_a_second_instance() {
     is_detected(Flaw::PositionsIgnored);
 }
 

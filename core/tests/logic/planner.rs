@@ -101,7 +101,7 @@ fn a_child_lasts_from_a_change_of_members_or_after_a_minute() {
 }
 
 #[test]
-fn lasting_children_make_no_room_that_new_ones_have_filled() {
+fn lasting_children_make_no_capacity_that_new_ones_have_filled() {
     let members = [0, 1].map(|number| member(number, 100, &["job"]));
     let lasting = children("job", 20, 0, 1);
     for (new, expected) in [(0, 10), (12, 4), (20, 0), (40, 0)] {

@@ -118,7 +118,7 @@ fn steps_without_a_reply_are_in_doubt_for_ever() {
 }
 
 #[test]
-fn a_key_answers_any_client_and_refuses_another_request() {
+fn a_key_answers_any_client_and_rejects_another_request() {
     let (mut primary, _) = first_primary(Flaw::None);
     let put = MessageId::of("put");
     let keyed = |body: &[u8]| RequestIdentity::Keyed(Keyed::new(b"key-1", put, body).unwrap());
@@ -174,7 +174,7 @@ fn a_forgotten_request_that_changed_nothing_could_change_something_later() {
 }
 
 #[test]
-fn storms_apply_nothing_twice_and_lose_no_answer() {
+fn storms_apply_nothing_twice_and_lose_no_response() {
     let mut seen = storm::Seen::default();
     for seed in crate::storms::seeds(60) {
         match Storm::new(seed, Flaw::None).run(1500) {

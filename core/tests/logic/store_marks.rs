@@ -74,7 +74,7 @@ fn a_restarted_node_knows_the_members_stores_without_a_snapshot() {
 }
 
 #[test]
-fn the_former_disks_of_a_member_push_out_no_mark_of_another() {
+fn the_previous_disks_of_a_member_push_out_no_mark_of_another() {
     let (mut memory, marks) = three_members();
     for visit in 10..10 + VISITS {
         announce(&mut memory, 2, visit, visit);

@@ -85,7 +85,7 @@ fn a_users_window_keeps_no_state() {
 }
 
 #[test]
-fn needs_that_cannot_be_stored_are_refused() {
+fn needs_that_cannot_be_stored_are_rejected() {
     let mut needs = Needs::NONE;
     needs.requires = (0..8).map(|number| format!("a-rather-long-label-{number}")).collect();
     let refused = limited(None).placed(needs, PlacementStrategy::Uniform);
@@ -93,7 +93,7 @@ fn needs_that_cannot_be_stored_are_refused() {
 }
 
 #[test]
-fn former_spellings_of_a_limit_are_the_same_child() {
+fn previous_spellings_of_a_limit_are_the_same_child() {
     assert!(is_same_child(&limited(None), &limited(Some(5))));
     assert!(is_same_child(&limited(None), &limited(Some(u32::MAX))));
     assert!(!is_same_child(&limited(None), &limited(Some(4))));

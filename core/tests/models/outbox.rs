@@ -24,12 +24,12 @@ fn every_message_counts_once_and_in_order() {
 }
 
 #[test]
-fn a_letter_is_in_the_entry_of_its_senders_change() {
+fn a_message_is_in_the_entry_of_its_senders_change() {
     catches(Mutant::SendsInAnotherEntry, NOT_DOUBLED, Budget { failovers: 1, ..NONE });
 }
 
 #[test]
-fn a_letter_leaves_once_a_write_quorum_has_it() {
+fn a_message_leaves_once_a_write_quorum_has_it() {
     catches(Mutant::SendsBeforeTheQuorum, NOT_DOUBLED, Budget { failovers: 1, ..NONE });
 }
 
@@ -39,7 +39,7 @@ fn numbers_rise_through_failovers() {
 }
 
 #[test]
-fn a_batch_begins_with_the_first_unconfirmed_letter() {
+fn a_batch_begins_with_the_first_unconfirmed_message() {
     catches(Mutant::SendsTheNextBatchEarly, NOT_LOST, Budget { sends: 2, ..NONE });
 }
 
@@ -49,7 +49,7 @@ fn a_receiver_skips_what_its_mark_covers() {
 }
 
 #[test]
-fn the_mark_is_in_the_entry_of_the_accepted_letters() {
+fn the_mark_is_in_the_entry_of_the_accepted_messages() {
     catches(Mutant::MarksInAnotherEntry, NOT_DOUBLED, Budget { failovers: 1, timeouts: 1, ..NONE });
 }
 
@@ -59,22 +59,22 @@ fn a_receipt_leaves_once_a_write_quorum_has_the_batch() {
 }
 
 #[test]
-fn a_letter_stays_in_the_outbox_until_its_receipt() {
+fn a_message_stays_in_the_outbox_until_its_receipt() {
     catches(Mutant::DeletesWithoutAReceipt, NOT_LOST, Budget { timeouts: 1, ..NONE });
 }
 
 #[test]
-fn a_letter_leaves_the_inbox_in_the_entry_of_its_handler() {
+fn a_message_leaves_the_inbox_in_the_entry_of_its_handler() {
     catches(Mutant::RemovesInAnotherEntry, NOT_DOUBLED, Budget { failovers: 1, ..NONE });
 }
 
 #[test]
-fn no_partition_accepts_a_letter_during_a_cut() {
+fn no_partition_accepts_a_message_during_a_cut() {
     catches(Mutant::AcceptsDuringACut, CUT_AGREES, Budget { cuts: 1, ..NONE });
 }
 
 #[test]
-fn a_cut_omits_the_accepted_letters_of_an_outbox() {
+fn a_cut_omits_the_accepted_messages_of_an_outbox() {
     catches(Mutant::CopiesAcceptedLetters, CUT_AGREES, Budget { cuts: 1, ..NONE });
 }
 

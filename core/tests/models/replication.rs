@@ -37,7 +37,7 @@ fn a_replica_that_lost_its_store_does_not_count_in_a_seal() {
 }
 
 #[test]
-fn no_new_epoch_while_the_former_primary_may_answer() {
+fn no_new_epoch_while_the_previous_primary_may_answer() {
     let budget = Budget { appends: 1, promotions: 1, lapses: 1, ..NONE };
     catches(Mutant::PromotesOverALease, &LOST, three(budget));
 }
@@ -106,7 +106,7 @@ fn a_new_boot_does_not_serve_under_its_old_epoch() {
 }
 
 #[test]
-fn a_replica_refuses_fences_older_than_the_one_it_sealed() {
+fn a_replica_rejects_fences_older_than_the_one_it_sealed() {
     let budget = Budget { appends: 1, promotions: 1, ..NONE };
     let world = World { leases: false, candidates: vec![1], ..three(budget) };
     catches(Mutant::TakesAnyFence, &LOST, world);

@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_has_a_fitting_status_and_tells_whether_anything_changed() {
+    fn every_rejection_has_a_fitting_status_and_tells_whether_anything_changed() {
         for (error, status, code, changed) in [
             (Error::Call(CallError::NoQuorum), 503, "no_quorum", Some(false)),
             (Error::Call(CallError::Overloaded), 503, "overloaded", Some(false)),

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_known_is_not_sent_again() {
+    fn a_response_that_is_known_is_not_sent_again() {
         let snapshot = test_snapshot(Partitioner::Hash);
         let tag = format!("\"{:016x}\"", snapshot.hash);
         let fresh = tagged_by_view(Some((&snapshot).into()), &HeaderMap::new(), || "answer");

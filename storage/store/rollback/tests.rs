@@ -142,7 +142,7 @@ fn a_rollback_is_found_after_a_start_that_only_repaired_the_file() {
 }
 
 #[test]
-fn a_file_that_lacks_a_vote_is_refused_and_not_changed() {
+fn a_file_that_lacks_a_vote_is_rejected_and_not_changed() {
     let [first, last] = Files::of_two_commits(FILE_NAME);
     let lost_write = Files { mark: last.mark.clone(), ..first };
 

@@ -176,7 +176,7 @@ fn each_row_that_is_intact_somewhere_is_kept_and_no_outdated_one_returns() {
 }
 
 #[test]
-fn rows_from_before_the_damaged_run_or_from_another_log_are_refused() {
+fn rows_from_before_the_damaged_run_or_from_another_log_are_rejected() {
     let Replica { temp, files, table } = Replica::new();
     let put = |version| table.write(Write::Value(ValueRow { version, ..ValueRow::default() }.to_row(b"key")));
     put(1);

@@ -323,7 +323,7 @@ async fn no_head_names_an_overwritten_part_while_two_pods_write() {
 }
 
 #[tokio::test]
-async fn a_store_that_refuses_parts_gets_the_whole_copy() {
+async fn a_store_that_rejects_parts_gets_the_whole_copy() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;
     let http = HttpClient::of(&cluster);

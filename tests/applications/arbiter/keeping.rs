@@ -237,7 +237,7 @@ async fn a_stale_leader_neither_overwrites_the_copy_nor_continues_without_it() {
 }
 
 #[tokio::test]
-async fn a_copy_that_cannot_be_read_delays_the_founding() {
+async fn a_copy_that_cannot_be_read_delays_the_bootstrap() {
     let own = Own::keeping(1 << 20);
     let cluster = own.start().await;
     assert_eq!(draw(&cluster, "job").await, 1);

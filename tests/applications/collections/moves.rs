@@ -233,7 +233,7 @@ async fn unknown_data_follows_a_job_between_any_two_places() {
 }
 
 #[tokio::test]
-async fn a_job_that_changes_on_its_way_is_recognised_or_refused() {
+async fn a_job_that_changes_on_its_way_is_recognised_or_rejected() {
     let cases = || pairs_of_places().map(|(from, to)| case(&[from], &[Take(from), Grow, Put(to)]));
     assert_eq!(refused_of(cases(), with_id).await, NONE);
     assert_eq!(refused_of(cases(), with_name).await, NONE);

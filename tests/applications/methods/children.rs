@@ -181,7 +181,7 @@ async fn tasks_timers_and_schedules_call_methods() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_method_replies_later_or_refuses_at_once() -> Result<()> {
+async fn a_method_replies_later_or_rejects_at_once() -> Result<()> {
     let cluster = start(9).await?;
     let log = cluster.node(2).child::<Log>("logs/a");
     let write = async || {

@@ -83,7 +83,7 @@ async fn schedules_and_reminders_replace_each_other() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_refused_schedule_leaves_the_former_one() -> Result<()> {
+async fn a_rejected_schedule_leaves_the_previous_one() -> Result<()> {
     let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<Alarm>()).await;
     let alarm = cluster.node(0).entity::<Alarm>("ann");
     let long = "x".repeat(150);

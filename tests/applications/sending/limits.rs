@@ -23,7 +23,7 @@ async fn fill(cluster: &TestCluster, from: &str, to: &str) -> usize {
 }
 
 #[tokio::test]
-async fn a_full_receiver_refuses_its_senders_and_no_others() {
+async fn a_full_receiver_rejects_its_senders_and_no_others() {
     let cluster = TestCluster::new(1).seed(1).start(|node| desks(node).partitions(1)).await;
     let ann = desk(&cluster, "ann");
     let ben = desk(&cluster, "ben");

@@ -66,7 +66,7 @@ fn sink_on(cluster: &TestCluster, number: usize) -> u32 {
 }
 
 #[tokio::test]
-async fn a_hot_shard_refuses_only_its_own_casts() {
+async fn a_hot_shard_rejects_only_its_own_casts() {
     for hot_node in [0, 1] {
         let cluster = start().await;
         let node = cluster.node(0);
@@ -99,7 +99,7 @@ async fn a_hot_shard_refuses_only_its_own_casts() {
 }
 
 #[tokio::test]
-async fn a_returned_backlog_takes_no_room_from_others() {
+async fn a_returned_backlog_takes_no_capacity_from_others() {
     let cluster = start().await;
     let node = cluster.node(0);
     let hot = node.shard_at::<Sink>("sinks", sink_on(&cluster, 0));

@@ -91,7 +91,7 @@ async fn a_deploy_changes_no_mapping() {
 }
 
 #[tokio::test]
-async fn a_backup_with_another_mapping_is_refused() {
+async fn a_backup_with_another_mapping_is_rejected() {
     let backup = Backup::take(&start(1, Mapping::Ranges).await).await;
     let cluster = start(1, Mapping::Consistent).await;
     let (status, text) = http(&cluster, 0, "POST /backup/meta?existing=count", &[], &backup.meta).await;
@@ -168,7 +168,7 @@ async fn an_older_node_joins_only_after_the_set_is_removed() {
 }
 
 #[tokio::test]
-async fn an_older_node_is_refused_after_a_crash_of_all_nodes() {
+async fn an_older_node_is_rejected_after_a_crash_of_all_nodes() {
     let cluster = TestCluster::new(3).seed(1).disks().start(setup(Mapping::Consistent)).await;
     cluster.wait_for_shards().await;
     sleep(2 * SECOND).await;

@@ -116,7 +116,7 @@ impl Shops {
 }
 
 #[test]
-fn an_older_version_moves_items_whole_refuses_other_keys_and_shows_both() {
+fn an_older_version_moves_items_whole_rejects_other_keys_and_shows_both() {
     let shops = Shops::start("new depot");
     assert_eq!(shops.post("/entities/depot/a/accept", &json!({ "weight": 7 })), Value::Null);
     for at in 0..3 {

@@ -55,7 +55,7 @@ fn round_trip() -> Duration {
 
 #[test]
 #[ignore = "needs network namespaces: .ci/full hosts"]
-fn a_cluster_that_is_founded_on_slow_links_serves_and_fails_over() {
+fn a_cluster_that_is_bootstrapped_on_slow_links_serves_and_fails_over() {
     if hosts::has_passed() {
         return;
     }

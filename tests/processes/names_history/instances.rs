@@ -58,7 +58,7 @@ fn answer(called_ms: u64, node: &str, fence: u64, count: u64) -> Answer {
 }
 
 #[test]
-fn only_an_overlapping_call_may_reach_the_former_instance() {
+fn only_an_overlapping_call_may_reach_the_previous_instance() {
     assert_eq!(check(&[answer(0, "b", 8, 1), answer(5, "a", 7, 1)]), Ok(()));
     assert!(check(&[answer(0, "b", 8, 1), answer(20, "a", 7, 1)]).is_err());
 }

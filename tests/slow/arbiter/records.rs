@@ -79,7 +79,7 @@ fn members(cluster: &TestCluster) -> usize {
 }
 
 #[tokio::test]
-async fn a_pod_with_a_copy_of_the_store_or_an_empty_one_is_refused() {
+async fn a_pod_with_a_copy_of_the_store_or_an_empty_one_is_rejected() {
     let store = TestArbiter::default();
     let cluster = start_with(&Route::to(&store)).await;
     let fence = trace("job").fence;

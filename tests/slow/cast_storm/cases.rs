@@ -84,13 +84,13 @@ async fn metrics(cluster: &TestCluster, node: usize) -> Metrics {
 
 #[tokio::test]
 #[ignore = "slow: .ci/full runs it"]
-async fn a_local_sender_that_never_stops_is_refused_at_the_limit() {
+async fn a_local_sender_that_never_stops_is_rejected_at_the_limit() {
     send_without_end(0).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: .ci/full runs it"]
-async fn a_remote_sender_that_never_stops_is_refused_at_the_limit() {
+async fn a_remote_sender_that_never_stops_is_rejected_at_the_limit() {
     send_without_end(1).await;
 }
 
@@ -121,7 +121,7 @@ async fn send_without_end(distance: usize) {
 }
 
 #[tokio::test]
-async fn large_casts_are_refused_at_32_mib() {
+async fn large_casts_are_rejected_at_32_mib() {
     let cluster = application::start(1).await;
     for (target, distance) in [(Target::Plain, 0), (Target::Streaming, 1), (Target::Child, 1)] {
         let way = Way::new(&cluster, target, distance).await;

@@ -65,7 +65,7 @@ async fn call(cluster: &TestCluster, ledger: usize, method: &str, key: &Value) -
 }
 
 #[tokio::test]
-async fn a_map_refuses_keys_of_another_type_and_every_version_shows_it() {
+async fn a_map_rejects_keys_of_another_type_and_every_version_shows_it() {
     let versions: [(Version, Value); 6] = [
         (keyed::<u64>, json!(7)),
         (keyed::<String>, json!("seven")),

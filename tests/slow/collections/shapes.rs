@@ -111,7 +111,7 @@ async fn assert_shown(cluster: &TestCluster, states: &[Value]) {
 }
 
 #[tokio::test]
-async fn a_state_is_either_refused_or_shown_and_exported_whole() {
+async fn a_state_is_either_rejected_or_shown_and_exported_whole() {
     let cluster = TestCluster::new(1).seed(1).disks().start(Builder::register::<Holder>).await;
     let first = cluster.node(0).entity::<Holder>("0");
     assert_fails(first.fill(json!({ "Shadowed": [1] }).to_string()).await, "with all its collections");

@@ -125,7 +125,7 @@ async fn ten_of_a_thousand_customers_with_dead_webhooks_delay_no_other() {
 }
 
 #[tokio::test]
-async fn only_the_entities_that_fill_their_share_of_effects_are_refused() -> Result<()> {
+async fn only_the_entities_that_fill_their_share_of_effects_are_rejected() -> Result<()> {
     let (cluster, delays) = start(1).await;
     for key in ["dead-1", "dead-2"] {
         let mut accepted = 0;

@@ -207,7 +207,7 @@ async fn put(node: Node, number: u64, due: u64) -> Result<()> {
 }
 
 #[tokio::test]
-async fn nodes_with_different_versions_of_the_states_refuse_each_other() {
+async fn nodes_with_different_versions_of_the_states_reject_each_other() {
     let desk = Desk::start(1).await;
     desk.beside_lookups(false, desk.restart(0, Release::Migrated)).await;
     sleep(2 * SECOND).await;
@@ -259,7 +259,7 @@ async fn a_caller_that_leads_nothing_notices_its_other_meaning() {
 }
 
 #[tokio::test]
-async fn a_rare_value_in_one_partition_makes_the_node_rebuild_all_before_its_first_answer() {
+async fn a_rare_value_in_one_partition_makes_the_node_rebuild_all_before_its_first_response() {
     thread_local!(static RARE: Cell<u8> = const { Cell::new(1) });
     #[derive(Default, Serialize, Deserialize)]
     struct Case(u8, u64);
@@ -307,7 +307,7 @@ async fn a_rare_value_in_one_partition_makes_the_node_rebuild_all_before_its_fir
 }
 
 #[tokio::test]
-async fn a_new_index_beside_the_old_one_refuses_no_lookup_through_canaries_and_rollbacks() {
+async fn a_new_index_beside_the_old_one_rejects_no_lookup_through_canaries_and_rollbacks() {
     let desk = Desk::start(5).await;
     let deploying = async {
         desk.restart(0, Release::Both).await;
@@ -326,7 +326,7 @@ async fn a_new_index_beside_the_old_one_refuses_no_lookup_through_canaries_and_r
 }
 
 #[tokio::test]
-async fn a_declared_edit_refuses_no_lookup() {
+async fn a_declared_edit_rejects_no_lookup() {
     let desk = Desk::start(6).await;
     let deploying = async {
         desk.restart(0, Release::Edited).await;

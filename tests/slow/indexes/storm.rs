@@ -74,7 +74,7 @@ struct Storm {
 }
 
 #[tokio::test]
-async fn lookups_equal_a_full_scan_or_are_refused() {
+async fn lookups_equal_a_full_scan_or_are_rejected() {
     let backup = back_up().await;
     for seed in tumen_harness::storm_seeds(1, 20) {
         storm(seed, &backup).await;

@@ -18,7 +18,7 @@ const NODES_MAX: usize = 12;
 const STEPS: usize = 3;
 
 #[tokio::test]
-async fn the_answer_is_true_and_the_margin_at_rest_is_the_best() {
+async fn the_response_is_true_and_the_margin_at_rest_is_the_best() {
     for seed in tumen_harness::storm_seeds(1, 40) {
         run(seed).await;
     }

@@ -68,7 +68,7 @@ fn check(name: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_macros_explain_what_they_refuse() {
+fn the_macros_explain_what_they_reject() {
     check("refused.rs");
     check("refused_actors.rs");
     check("warnings.rs");

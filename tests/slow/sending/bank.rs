@@ -234,7 +234,7 @@ async fn the_total_is_exact_after_faults_in_every_mode() {
 }
 
 #[tokio::test]
-async fn three_accounts_that_pay_each_other_are_never_refused_and_never_wait() {
+async fn three_accounts_that_pay_each_other_are_never_rejected_and_never_wait() {
     let cluster = TestCluster::new(3).seed(1).start(accounts).await;
     open(&cluster).await;
     let client = async |nth: usize| {

@@ -99,7 +99,7 @@ async fn assert_posts(node: &Node, group: &str, posts: usize) {
 }
 
 #[tokio::test]
-async fn a_sender_to_many_failing_receivers_is_refused_before_others() {
+async fn a_sender_to_many_failing_receivers_is_rejected_before_others() {
     let cluster = start(3).await;
     let node = cluster.node(0);
     let star = node.entity::<User>("star");
@@ -118,7 +118,7 @@ async fn a_sender_to_many_failing_receivers_is_refused_before_others() {
 }
 
 #[tokio::test]
-async fn failing_effects_of_many_entities_leave_room_for_messages() {
+async fn failing_effects_of_many_entities_leave_capacity_for_messages() {
     let cluster = start(1).await;
     let node = cluster.node(0);
     let edits = until_refused(async |nth| node.entity::<User>(nth.to_string()).edit().await).await;

@@ -15,7 +15,7 @@ fn name(name: &str) -> NodeName {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_voter_founds_and_commits_at_once() {
+async fn a_lone_voter_bootstraps_and_commits_at_once() {
     let mut world = World::simulated();
     let before = world.clock.now();
     world.found(&["n1"]).await;
@@ -360,7 +360,7 @@ async fn a_voter_far_behind_gets_a_snapshot_in_chunks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_messages_and_commands_are_dropped_or_refused() {
+async fn invalid_messages_and_commands_are_dropped_or_rejected() {
     let mut world = World::simulated();
     world.found(&["n1", "n2", "n3"]).await;
     let handle = world.handle("n2");

@@ -13,7 +13,7 @@ const ALL: [&str; 3] = ["n1", "n2", "n3"];
 const LONG: Duration = Duration::from_secs(6);
 
 #[tokio::test(start_paused = true)]
-async fn with_the_former_lease_it_commits_nothing_and_is_replaced() {
+async fn with_the_previous_lease_it_commits_nothing_and_is_replaced() {
     for (previous, present) in [(FORMER_DEFAULT, LONG), (LONG, FORMER_DEFAULT)] {
         let world = elect_older_node(previous, Setting::new(Origin::Set, present), previous).await;
         tokio::time::sleep(2 * LONG).await;

@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_formats_and_files_elsewhere_are_refused() {
+    fn newer_formats_and_files_elsewhere_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let open_error = |json: &str| {
             fs::write(dir.path().join(MANIFEST), json).unwrap();

@@ -89,7 +89,7 @@ fn founded() -> ControlState {
 }
 
 #[test]
-fn a_cluster_is_founded_once() {
+fn a_cluster_is_bootstrapped_once() {
     let mut state = founded();
     let before = state.clone();
     assert_eq!(
@@ -100,7 +100,7 @@ fn a_cluster_is_founded_once() {
 }
 
 #[test]
-fn a_configuration_needs_a_founding_and_leaves_snapshots_alone() {
+fn a_configuration_needs_a_bootstrap_and_leaves_snapshots_alone() {
     use crate::cluster::configuration::{ExpectedVersion, Json, Key, Refused, Write};
     use crate::ids::ConfigVersion;
     let write = |id, expected| {
@@ -129,7 +129,7 @@ fn a_configuration_needs_a_founding_and_leaves_snapshots_alone() {
 }
 
 #[test]
-fn a_cluster_begins_with_what_it_inherited_before_it_was_founded() {
+fn a_cluster_begins_with_what_it_inherited_before_it_was_bootstrapped() {
     use crate::cluster::configuration::{Configuration, ExpectedVersion, Json, Key, Write};
     use crate::ids::ConfigVersion;
     let mut previous = Configuration::default();
@@ -159,7 +159,7 @@ fn a_cluster_begins_with_what_it_inherited_before_it_was_founded() {
 }
 
 #[test]
-fn a_founding_names_the_users_partitions() {
+fn a_bootstrap_names_the_users_partitions() {
     for groups in [
         vec![],
         vec![(GroupId::Names, spec(1))],
@@ -174,7 +174,7 @@ fn a_founding_names_the_users_partitions() {
 }
 
 #[test]
-fn snapshots_follow_each_other_and_the_slower_of_two_is_refused() {
+fn snapshots_follow_each_other_and_the_slower_of_two_is_rejected() {
     let mut state = founded();
     assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Published { version: Version(1) });
     let mine = after(&first(7), 0);
@@ -185,7 +185,7 @@ fn snapshots_follow_each_other_and_the_slower_of_two_is_refused() {
 }
 
 #[test]
-fn a_snapshot_without_a_founding_or_of_another_cluster_is_refused() {
+fn a_snapshot_without_a_bootstrap_or_of_another_cluster_is_rejected() {
     let mut state = ControlState::default();
     assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Invalid(Invalid::NotFounded));
     let mut state = founded();
@@ -208,7 +208,7 @@ fn a_snapshot_without_a_founding_or_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn an_inconsistent_snapshot_and_one_that_does_not_continue_are_refused() {
+fn an_inconsistent_snapshot_and_one_that_does_not_continue_are_rejected() {
     let mut state = founded();
     let broken = Snapshot { hash: 1, ..first(7) };
     let outcome = state.apply(&publish(0, broken));
@@ -259,7 +259,7 @@ fn in_sync_update(state: &ControlState, number: u32) -> InSyncUpdate {
 }
 
 #[test]
-fn in_sync_updates_apply_within_a_snapshot_and_an_earlier_proposal_is_refused() {
+fn in_sync_updates_apply_within_a_snapshot_and_an_earlier_proposal_is_rejected() {
     let mut state = ControlState::default();
     state.apply(&Command::FoundCluster(founding(7)));
     state.apply(&publish(0, first(7)));
@@ -345,7 +345,7 @@ fn a_proposed_snapshot_omits_the_in_sync_replicas_and_keeps_them() {
 
 proptest! {
     #[test]
-    fn versions_rise_by_one_and_a_refusal_changes_nothing(steps in commands()) {
+    fn versions_rise_by_one_and_a_rejection_changes_nothing(steps in commands()) {
         let mut state = ControlState::default();
         let mut twin = ControlState::default();
         for step in steps {

@@ -143,7 +143,7 @@ fn decide(grantor: &mut Grantor, now: MonotonicTime, request: &Request, newest: 
 }
 
 #[test]
-fn settings_that_do_not_fit_are_refused_with_both_names() {
+fn settings_that_do_not_fit_are_rejected_with_both_names() {
     assert_eq!(Config::default().validate(), Ok(()));
     let short = Config { length: ms(599), ..Config::default() };
     let error = short.validate().unwrap_err().to_string();

@@ -60,7 +60,7 @@ fn workers_are_numbered_by_name_then_the_entities_and_later_kinds_have_no_number
 }
 
 #[test]
-fn snapshots_and_greetings_carry_any_numbering() {
+fn snapshots_and_greetings_carry_any_kind_ids() {
     let long = "x".repeat(NAME_LEN_MAX);
     for names in [&[][..], &["1:a", "2", "kv", &long]] {
         let mut snapshot = cluster(&[&[NEW], &[NEW]]);
@@ -78,7 +78,7 @@ fn snapshots_and_greetings_carry_any_numbering() {
 }
 
 #[test]
-fn without_a_running_older_node_the_numbering_follows_from_its_services() {
+fn without_a_running_older_node_the_kind_ids_follows_from_its_services() {
     let snapshot = cluster(&[&["+recovery", "child:mail", "cache", "credits", WORKER_KIND]]);
     let grown = program(&["bonus", "credits"], &["cache"]);
     assert_eq!(grown.kind_ids_of(&snapshot), Ok(kind_ids(&["credits"])));
@@ -90,7 +90,7 @@ fn without_a_running_older_node_the_numbering_follows_from_its_services() {
 }
 
 #[test]
-fn a_witness_infers_the_numbering_by_the_program_of_a_peer() {
+fn a_witness_infers_the_kind_ids_by_the_program_of_a_peer() {
     let previous = cluster(&[&["cache", "credits"]]);
     let mut witness = program(&["kv"], &[]);
     assert!(matches!(witness.kind_ids_of(&previous), Err(UnknownKindIds::Removed { .. })));
@@ -124,7 +124,7 @@ fn older_nodes_that_differ_are_an_error_unless_one_is_gone_or_a_witness() {
 }
 
 #[test]
-fn under_an_older_witness_as_leader_peers_or_the_disk_tell_the_numbering() {
+fn under_an_older_witness_as_leader_peers_or_the_disk_tell_the_kind_ids() {
     let mut snapshot = cluster(&[&["kv"], &["bonus", "credits", NEW], &["bonus", "credits", NEW]]);
     snapshot.members[0].info.weight = 0;
     let mut known = program(&["bonus", "credits"], &[]);
@@ -140,7 +140,7 @@ fn under_an_older_witness_as_leader_peers_or_the_disk_tell_the_numbering() {
 }
 
 #[test]
-fn a_node_never_changes_its_numbering_within_a_cluster() {
+fn a_node_never_changes_its_kind_ids_within_a_cluster() {
     let recorded = |names: &[&str]| {
         let mut snapshot = cluster(&[&[NEW]]);
         kind_ids(names).record_in([&mut snapshot.members[0].info]);
@@ -157,7 +157,7 @@ fn a_node_never_changes_its_numbering_within_a_cluster() {
 }
 
 #[test]
-fn an_older_node_with_other_replicated_workers_is_refused() {
+fn an_older_node_with_other_replicated_workers_is_rejected() {
     let mut snapshot = cluster(&[&[NEW], &[], &[NEW]]);
     let credits = kind_ids(&["credits"]);
     credits.record_in([&mut snapshot.members[0].info]);

@@ -59,7 +59,7 @@ fn founding(config: Config, members: &[KnownMember]) -> BootstrapDecision {
 }
 
 #[test]
-fn a_node_that_nobody_can_know_founds_at_once_and_another_listens_first() {
+fn a_node_that_nobody_can_know_bootstraps_at_once_and_another_listens_first() {
     let unknown = Config { is_findable: false, ..ALONE };
     assert_eq!(founding(unknown, &[]).check(&[]), BootstrapAction::FoundCluster);
     let mut listens = founding(ALONE, &[]);
@@ -70,7 +70,7 @@ fn a_node_that_nobody_can_know_founds_at_once_and_another_listens_first() {
 }
 
 #[test]
-fn silence_of_a_former_member_never_founds() {
+fn silence_of_a_previous_member_never_bootstraps() {
     let a = member("a", false);
     let c = member("c", true);
     let mut decision = founding(ALONE, &[a.clone(), c.clone()]);
@@ -109,7 +109,7 @@ fn with_priority_for_availability_a_founder_waits_for_no_member() {
 }
 
 #[test]
-fn of_several_founders_the_first_by_name_founds() {
+fn of_several_founders_the_first_by_name_bootstraps() {
     let unknown = Config { is_findable: false, ..ALONE };
     let mut alone = founding(unknown, &[]);
     assert_eq!(
@@ -139,7 +139,7 @@ fn only_an_operator_ends_the_wait_for_a_silent_seed() {
 }
 
 #[test]
-fn a_founder_listens_if_its_peers_could_have_founded_without_it() {
+fn a_founder_listens_if_its_peers_could_have_bootstrapped_without_it() {
     let peers = [peer("c", &[]), peer("d", &[])];
     let mut decision = founding(Config { expected_nodes: 2, ..ALONE }, &[]);
     assert!((0..LISTEN_CHECKS).all(|_| decision.check(&peers) == BootstrapAction::Listen));

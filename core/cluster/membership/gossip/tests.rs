@@ -237,7 +237,7 @@ fn the_same_seed_takes_the_same_course() {
 }
 
 #[test]
-fn a_new_membership_of_the_same_boot_replaces_the_former_one() {
+fn a_new_membership_of_the_same_boot_replaces_the_previous_one() {
     let (mut a, _) = Membership::new(Config::default(), info(0, 1), None, 1, at(0)).unwrap();
     let (mut b, _) = Membership::new(Config::default(), info(1, 1), None, 2, at(0)).unwrap();
     connect(at(1), &mut a, &mut b);

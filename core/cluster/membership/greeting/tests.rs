@@ -138,7 +138,7 @@ fn in_a_cluster_only_fixed_settings_must_be_equal() {
 }
 
 #[test]
-fn a_stranger_and_a_namesake_are_refused_each_for_its_reason() {
+fn a_stranger_and_a_namesake_are_rejected_each_for_its_reason() {
     let us = greeting("a", 1);
     let newer = Greeting { protocol: 2, ..greeting("b", 1) };
     assert_eq!(us.check_peer(&newer), Err(PeerRejection::Protocol { ours: 1, theirs: 2 }));
@@ -186,7 +186,7 @@ fn summary(id: u64, members: u32, acknowledged: bool) -> Option<ClusterSummary> 
 }
 
 #[test]
-fn two_clusters_that_neither_can_drop_refuse_each_other() {
+fn two_clusters_that_neither_can_drop_reject_each_other() {
     let cases = [
         (summary(1, 1, false), summary(2, 1, false), MeetingOutcome::TheyYield),
         (summary(1, 1, false), summary(2, 1, true), MeetingOutcome::Yield),
@@ -220,7 +220,7 @@ fn two_clusters_that_neither_can_drop_refuse_each_other() {
 }
 
 #[test]
-fn after_the_switch_an_older_node_is_refused_unless_its_cluster_is_the_one_that_stays() {
+fn after_the_switch_an_older_node_is_rejected_unless_its_cluster_is_the_one_that_stays() {
     let cluster = |id, members| ClusterSummary {
         id: ClusterId(id),
         founded_at: UnixMillis(0),

@@ -43,7 +43,7 @@ fn the_side_that_kept_the_majority_stays_and_a_stranded_side_joins_a_serving_one
 }
 
 #[test]
-fn the_first_node_of_a_stranded_side_founds_a_cluster_and_the_others_wait_for_it() {
+fn the_first_node_of_a_stranded_side_bootstraps_a_cluster_and_the_others_wait_for_it() {
     let lost = Some(side(1, 0, 4, true));
     let first = name("c");
     let second = name("d");
@@ -74,7 +74,7 @@ fn the_first_node_of_a_stranded_side_founds_a_cluster_and_the_others_wait_for_it
 }
 
 #[test]
-fn no_node_founds_a_cluster_while_a_neighbour_serves() {
+fn no_node_bootstraps_a_cluster_while_a_neighbour_serves() {
     let lost = Some(side(1, 0, 4, true));
     let serving = [neighbour("z", Some(side(2, 1, 1, false)))];
     let mut monitor = SideMonitor::default();

@@ -54,7 +54,7 @@ mod tests {
     use crate::cluster::replication::capacity::{DiskUsage, Level};
 
     #[test]
-    fn a_disk_without_a_free_byte_has_room_for_the_largest_merge_after_deletions() {
+    fn a_disk_without_a_free_byte_has_capacity_for_the_largest_merge_after_deletions() {
         for data in [2, 30, 400, 100_000].map(|steps| steps * STEP) {
             for largest in [data, data / 4, data / 256] {
                 let calm = BallastNeeds { used: data, data, largest, ..BallastNeeds::default() };

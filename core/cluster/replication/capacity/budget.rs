@@ -174,7 +174,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     #[test]
-    fn a_large_disk_that_others_have_almost_filled_refuses_and_paces_nothing() {
+    fn a_large_disk_that_others_have_almost_filled_rejects_and_paces_nothing() {
         for (used, free) in [(0, 20_000 * MB), (30_000 * MB, 20_000 * MB)] {
             let usage = DiskUsage { used, free, logs: used / 3, unsaved: used / 3, ..DiskUsage::default() };
             assert!(!usage.budget(Level::Enough).report().is_needed());
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn long_logs_are_cut_and_refuse_nothing() {
+    fn long_logs_are_cut_and_reject_nothing() {
         let usage = DiskUsage {
             used: 45 * MB,
             free: 75 * MB,

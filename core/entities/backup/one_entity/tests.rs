@@ -65,7 +65,7 @@ fn nothing_is_left_out_without_proof() {
 }
 
 #[test]
-fn a_letter_that_moves_is_listed_once() {
+fn a_message_that_moves_is_listed_once() {
     let listing = |index, location, id, mark| {
         let found = Found { partition: Some(index), ..found(location, &transfer("account/bob", Some(id))) };
         (index, Listing { found: vec![found], accepted: [(0, Number(mark))].into(), ..Listing::default() })

@@ -147,7 +147,7 @@ impl TestPrimary {
 }
 
 #[test]
-fn without_a_suitable_node_every_strategy_refuses_a_first_start() {
+fn without_a_suitable_node_every_strategy_rejects_a_first_start() {
     for placing in ["uniform", "uniform_active", "uniform_quorum", "least_loaded", "random", "nobody"] {
         let mut primary = TestPrimary::new(&[("nobody", 98)]);
         // A member is available but accepts no children, because it is leaving. A user's placement is called and
@@ -192,7 +192,7 @@ fn a_waiting_child_starts_on_the_next_node_that_joins() {
 }
 
 #[test]
-fn a_users_own_placement_chooses_and_a_fault_of_it_refuses_the_start_at_once() {
+fn a_users_own_placement_chooses_and_a_fault_of_it_rejects_the_start_at_once() {
     let mut primary = TestPrimary::new(&[("last", 2), ("far", 3), ("wild", 99)]);
     primary.members(at(0), 3, 3, 3);
     primary.start(at(0), "last");

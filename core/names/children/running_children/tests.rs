@@ -119,7 +119,7 @@ fn an_audit_reports_missing_instances_and_ended_holders() {
 }
 
 #[test]
-fn a_returning_member_starts_nothing_before_its_former_instances_ended() {
+fn a_returning_member_starts_nothing_before_its_previous_instances_ended() {
     let mut children = member();
     send(&mut children, batch(1, 1, 1, vec![start(1)]));
     children.handle_started(id(1), 7);
@@ -135,7 +135,7 @@ fn a_returning_member_starts_nothing_before_its_former_instances_ended() {
 }
 
 #[test]
-fn numbers_of_a_former_cluster_have_no_effect_in_the_next() {
+fn numbers_of_a_previous_cluster_have_no_effect_in_the_next() {
     let mut children = member();
     send(&mut children, batch(4, 9, 1, vec![start(1)]));
     children.handle_started(id(1), 7);

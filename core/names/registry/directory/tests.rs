@@ -251,7 +251,7 @@ fn metadata_keys_are_separate_from_names() {
 }
 
 #[test]
-fn metadata_has_room_for_so_many_keys_and_takes_none_from_names() {
+fn metadata_has_capacity_for_so_many_keys_and_takes_none_from_names() {
     let key = |n: usize| name(&format!("k{n}"));
     let metadata = (0..crate::names::registry::meta::META_MAX)
         .map(|n| (key(n), Meta { number: FencingToken(n as u64), value: Bytes::new() }));

@@ -198,7 +198,7 @@ fn a_method_with_uneven_steps_keeps_most_of_its_capacity() {
 }
 
 #[test]
-fn refusals_end_with_the_peak() {
+fn rejections_end_with_the_peak() {
     for method in all_methods() {
         let mut thread = Thread::new(method, true);
         thread.offer(300, 10 * DEADLINE);
@@ -214,7 +214,7 @@ fn refusals_end_with_the_peak() {
 }
 
 #[test]
-fn callers_with_a_fifth_of_their_time_to_spare_are_not_refused() {
+fn callers_with_a_fifth_of_their_time_to_spare_are_not_rejected() {
     for method in all_methods() {
         let mut thread = Thread::new(method, true);
         thread.keep_busy(DEADLINE * 4 / 5 / method.cost(), RUN_FOR);
@@ -237,7 +237,7 @@ fn after_a_burst_callers_with_time_to_spare_are_served_again() {
 }
 
 #[test]
-fn one_pause_of_the_process_refuses_no_call() {
+fn one_pause_of_the_process_rejects_no_call() {
     for method in all_methods() {
         let callers = DEADLINE / 2 / method.cost();
         let mut thread = Thread::new(method, true);

@@ -92,7 +92,7 @@ fn replicas_are_added_and_removed_with_the_replication() {
 }
 
 #[test]
-fn an_invalid_setting_or_one_that_a_member_does_not_know_is_refused() {
+fn an_invalid_setting_or_one_that_a_member_does_not_know_is_rejected() {
     let mut world = replicated_cluster_of(3, 4);
     let before = world.snapshot().clone();
     assert!(matches!(world.set(Strategy("wishful".into())), Err(AskError::Strategy { .. })));

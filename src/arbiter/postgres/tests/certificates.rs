@@ -152,7 +152,7 @@ fn what_the_manual_of_postgres_creates_passes() {
 }
 
 #[test]
-fn another_key_with_a_trusted_name_is_refused() {
+fn another_key_with_a_trusted_name_is_rejected() {
     let twin = Subject::new("db", 9);
     let forger = Subject::new("root", 9).authority(None);
     let unknown = Err(CertificateError::UnknownIssuer);

@@ -63,7 +63,7 @@ fn values_reach_the_client() {
 }
 
 #[test]
-fn each_other_parameter_is_accepted_or_refused_by_its_name() {
+fn each_other_parameter_is_accepted_or_rejected_by_its_name() {
     let accepted = "application_name=a channel_binding=require client_encoding=auto connect_timeout=0 gssdelegation=0 \
         gssencmode=prefer gsslib=gssapi keepalives=0 keepalives_idle=1 keepalives_interval=1 keepalives_retries=1 \
         krbsrvname=a load_balance_hosts=random max_protocol_version=latest min_protocol_version=3.0 replication=off \

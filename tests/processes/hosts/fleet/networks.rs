@@ -43,7 +43,7 @@ fn pods_form_one_cluster_with_only_ipv6_between_their_hosts() {
 
 #[test]
 #[ignore = "needs network namespaces: .ci/full hosts"]
-fn a_pod_whose_sidecar_does_not_listen_yet_founds_no_second_cluster() {
+fn a_pod_whose_sidecar_does_not_listen_yet_bootstraps_no_second_cluster() {
     if hosts::has_passed() {
         return;
     }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_follower_refuses_and_names_the_leader() {
+fn a_follower_rejects_and_names_the_leader() {
     let mut grantor = Grantor::new(Config::default());
     grantor.handle_not_leading(Some(name("a")));
     let denial = decide(&mut grantor, at(0), &request(boot("b", 1), 1), &snapshot(1, [1, 1], "b", 1));

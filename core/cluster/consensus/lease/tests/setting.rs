@@ -4,7 +4,7 @@ use super::*;
 use crate::cluster::feature::Feature;
 
 #[test]
-fn an_older_member_holds_an_automatic_lease_at_the_former_default() {
+fn an_older_member_holds_an_automatic_lease_at_the_previous_default() {
     let automatic = Setting::new(Origin::Automatic, ms(600));
     let mut snapshot = snapshot(1, [1, 1], "a", 1);
     assert_eq!(automatic.under(&snapshot), Setting::new(Origin::Inherited, ms(1500)));

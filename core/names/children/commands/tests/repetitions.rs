@@ -57,7 +57,7 @@ fn a_node_that_does_not_answer_gets_one_copy_and_the_next_when_it_answers() {
 }
 
 #[test]
-fn a_command_that_waits_for_an_answer_outlasts_a_skipped_snapshot() {
+fn a_command_that_waits_for_a_response_outlasts_a_skipped_snapshot() {
     let mut primary = starting();
     repetitions(&mut primary, 0..5_000, false);
     primary.snapshot_version += 1;
