@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::lease_guard::LeaseGuard;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Interval at which an actor with a due timer checks whether its node has a lease again.
 pub(crate) const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);

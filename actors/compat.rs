@@ -6,7 +6,7 @@
 
 pub(crate) mod encoding;
 pub(crate) mod indexes;
+mod kind_ids;
 pub(crate) mod message_snapshots;
 mod movable_ids;
-mod kind_ids;
 mod store_copy;

@@ -33,6 +33,7 @@ pub mod compat;
 pub mod crashes;
 pub mod entities;
 pub mod log_limit;
+pub mod maintenance_timer;
 pub mod names;
 pub mod node;
 pub mod node_supervisor;
@@ -50,7 +51,6 @@ pub mod tasks;
 pub mod topics;
 pub mod trace;
 pub mod transport;
-pub mod maintenance_timer;
 pub mod usage;
 
 pub use tumen_base::opaque;

@@ -101,7 +101,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
 use crate::overload::capacity::Usage;
 use crate::transport::{Service, Transport};
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Interval at which expired client sessions are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(1);

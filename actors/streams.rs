@@ -29,7 +29,7 @@ pub use self::ends::{Opening, Reader, Sender};
 use self::pipe::{Peer, Pipe};
 use crate::cluster::LeaseGuard;
 use crate::transport::Transport;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Length of an encoded item, in bytes.
 pub const ITEM_LEN_MAX: usize = 1 << 20;

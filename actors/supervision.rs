@@ -8,42 +8,42 @@
 //!                          └─▶ Watchdog, on the control threads ─▶ log, and the node's report for health
 //! ```
 
+mod actor_tracker;
 #[cfg(feature = "testing")]
 mod explorer;
 mod failure;
 mod history;
 mod ledger;
 mod observed;
-mod actor_tracker;
 pub mod own_starts;
 mod part;
 mod pause_watch;
 mod reported;
 mod run;
 mod stop_signal;
+mod supervised_instance;
 mod survey;
 mod tree;
 mod watchdog;
-mod supervised_instance;
 mod work;
 
+pub use self::actor_tracker::{ActorTracker, Fault, Injector, KindMailboxes};
 #[cfg(feature = "testing")]
 pub use self::explorer::{Choice, CodeMoment, Explorer, FinalFailure, Loss};
 pub use self::failure::{Failure, Panic};
 pub use self::ledger::{Count, KindCount};
 pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};
-pub use self::actor_tracker::{Fault, Injector, KindMailboxes, ActorTracker};
 pub use self::part::{NamedCell, Part};
 pub(crate) use self::pause_watch::PauseWatch;
 pub use self::reported::Reported;
 pub(crate) use self::run::panic_text;
 pub use self::run::{Interrupted, Run, catch_panic};
 pub use self::stop_signal::StopSignal;
+pub(crate) use self::supervised_instance::KeptCall;
+pub use self::supervised_instance::SupervisedInstance;
 pub use self::survey::{DEFAULT_LIMIT, ENTRIES_MAX};
 pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
-pub(crate) use self::supervised_instance::KeptCall;
-pub use self::supervised_instance::SupervisedInstance;
 pub(crate) use self::work::KindUpdate;
 pub use self::work::text_of;
 pub use self::work::{WorkOutcome, WorkOutcomes, WorkRun, WorkTotals};

@@ -35,7 +35,7 @@ use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome,
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
 use tumen_core::topics::{
-    Batch, BatchId, Config, Counts, Action, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
+    Action, Batch, BatchId, Config, Counts, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
 };
 
 use self::first_lists::FirstLists;

@@ -49,7 +49,9 @@ impl Outcome {
         match error {
             None => Self::Ok,
             Some(CallError::Rejected(failure)) if failure.has_failed_halfway() => Self::Failed,
-            Some(CallError::Rejected(failure)) if matches!(failure.refusal(), Some(RejectReason::Unavailable)) => {
+            Some(CallError::Rejected(failure))
+                if matches!(failure.refusal(), Some(RejectReason::Unavailable)) =>
+            {
                 Self::Unavailable
             }
             Some(CallError::Rejected(_)) => Self::Rejected,

@@ -19,11 +19,11 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{HandlerKind, ActorName, Role};
+use tumen_core::supervision::{ActorName, HandlerKind, Role};
 
 use self::sampler::Sampler;
-pub use self::table::{Rates, UsageRow, Tally};
-use self::table::{UsageKey, Table};
+pub use self::table::{Rates, Tally, UsageRow};
+use self::table::{Table, UsageKey};
 pub(crate) use self::threads::ThreadMeter;
 pub use self::windows::View;
 use self::windows::Windows;

@@ -9,8 +9,8 @@ use rand::{Rng, SeedableRng};
 use tumen_core::ids::{Boot, StoreId};
 use tumen_core::{MonotonicTime, UnixMillis};
 
-use crate::platform;
 use crate::maintenance_timer::Standstills;
+use crate::platform;
 
 /// Wall-clock time at the start of a simulation: 2030-01-01 00:00 UTC.
 const SIMULATION_START: Duration = Duration::from_secs(1_893_456_000);

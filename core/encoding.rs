@@ -35,7 +35,7 @@ pub use fingerprint::fingerprint;
 pub use positional::{decode_next, decode_positional, decode_prefix};
 pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use unknown::{
-    Container, KeptData, PlaceOutcome, Place, Rewrite, Rewrites, UnknownParts, has_unknown, keep_unknown,
+    Container, KeptData, Place, PlaceOutcome, Rewrite, Rewrites, UnknownParts, has_unknown, keep_unknown,
     keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,
 };
 pub use write::{encode, encode_into};

@@ -77,8 +77,8 @@ pub mod trace_context;
 pub mod wire;
 
 pub use ids::{
-    Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, StoreId, NodeBoot, NodeName,
-    PartitionId, PlacementName, Revision, Term, Version,
+    Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, NodeBoot, NodeName,
+    PartitionId, PlacementName, Revision, StoreId, Term, Version,
 };
 pub use sorted_map::SortedMap;
 pub use time::{MonotonicTime, UnixMillis};

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::actor::{HandlerKind, ActorName, Role};
+pub use self::actor::{ActorName, HandlerKind, Role};
 pub use self::policy::Supervision;
 pub use self::streak::Streak;
 pub use self::streak_table::{Sharing, StreakTable, StreakUpdate};

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::members::{ChangeKind, GroupKey, MemberChange, Members};
-pub use self::message::{Config, Counts, Action, Event, Message, PublishReport, TopicInfo};
+pub use self::message::{Action, Config, Counts, Event, Message, PublishReport, TopicInfo};
 use self::packet::MessageFlags;
 pub use self::packet::PacketError;
 use self::queue::{AnnouncementKey, MessageQueue};
@@ -314,7 +314,8 @@ impl Exchange {
         if retain {
             let previous = self.topics.get(topic).and_then(|state| state.own_value.as_ref());
             let topics = self.retained.topics + usize::from(previous.is_none());
-            let bytes = self.retained.bytes + body.len() - previous.map_or(0, |previous| previous.value.body.len());
+            let bytes =
+                self.retained.bytes + body.len() - previous.map_or(0, |previous| previous.value.body.len());
             let topics_max = self.config.retained_topics_max;
             let bytes_max = self.config.retained_bytes_max;
             if topics > topics_max || bytes > bytes_max {

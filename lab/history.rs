@@ -184,7 +184,12 @@ impl<K: Ord + Clone, V: Ord + Clone> History<K, V> {
     }
 
     /// Records the reply to a call.
-    pub fn record_reply(&mut self, id: &CallId<K>, at: MonotonicTime, reply: Reply<V>) -> Result<(), InvalidReply> {
+    pub fn record_reply(
+        &mut self,
+        id: &CallId<K>,
+        at: MonotonicTime,
+        reply: Reply<V>,
+    ) -> Result<(), InvalidReply> {
         let slot = self.keys.get_mut(&id.key).and_then(|operations| operations.get_mut(id.at));
         let operation = slot.and_then(Option::as_mut).ok_or(InvalidReply)?;
         *operation = operation.clone().with_reply(at, reply)?;

@@ -28,11 +28,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tumen_base::clock::{self, Clock};
 use tumen_base::codec;
-use tumen_core::ids::{Boot, StoreId, NodeName};
+use tumen_core::ids::{Boot, NodeName, StoreId};
 use tumen_core::storage::{StoreMark, Writes};
 use tumen_core::table::ranges::successor;
 
-pub(crate) mod write_counters;
 pub(crate) mod boot_marks;
 mod commit_mark;
 mod data_dir;
@@ -50,6 +49,7 @@ mod replacement;
 mod rollback;
 pub mod set_aside;
 mod simulated;
+pub(crate) mod write_counters;
 
 pub use self::data_dir::DataDir;
 pub use self::data_dir::DataFile;
@@ -62,7 +62,7 @@ pub use self::simulated::{SimulatedDisk, TableWork};
 use boot_marks::BootMarks;
 use disk::CommitMode;
 pub use error::StoreError;
-pub use record::{Batch, ScannedRecord, Keyspace};
+pub use record::{Batch, Keyspace, ScannedRecord};
 
 /// A submitted batch that may not be on disk yet.
 #[derive(Debug)]

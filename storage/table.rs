@@ -44,11 +44,11 @@ mod reader;
 mod reads;
 mod reminders;
 mod rewrite;
+mod row_set;
 mod rows;
 mod run;
 mod scan;
 mod skipping;
-mod row_set;
 mod stored;
 mod stream;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::deploys::kinds::{KnownKinds, KindIdTable, UnknownKindIds};
+use tumen_core::cluster::deploys::kinds::{KindIdTable, KnownKinds, UnknownKindIds};
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};

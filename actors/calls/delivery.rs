@@ -42,7 +42,9 @@ use crate::caller::changes::Outside;
 use crate::codec;
 use crate::overload::backlog::Place;
 use crate::overload::limits::Watch;
-use crate::overload::queue_budget::{Charge, QueueStep, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
+use crate::overload::queue_budget::{
+    Charge, PAGE, QueueBudget, QueueLoad, QueueStep, SHORT_QUEUE, queued_size,
+};
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
 

@@ -3,7 +3,7 @@
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
-use crate::supervision::{Count, ActorTracker};
+use crate::supervision::{ActorTracker, Count};
 
 /// Reason why an accepted cast was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

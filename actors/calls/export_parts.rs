@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::{ExportPart, encode_gap};
-use tumen_core::entities::messages::{DurableMessage, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Number};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::wire::{StableHasher, stable_hash};
 
@@ -148,8 +148,9 @@ pub(crate) fn all_parts(
     });
 
     let table = copy.clone();
-    let rows =
-        MessageLocation::COLLECTIONS.into_iter().flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
+    let rows = MessageLocation::COLLECTIONS
+        .into_iter()
+        .flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
     let letters = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
         let row = match scanned {
             Ok(Scanned::Row(row)) => row,
@@ -160,10 +161,14 @@ pub(crate) fn all_parts(
         let letter = with_id(&table, location, number, Bytes::copy_from_slice(row.value()));
         let part = match location {
             MessageLocation::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
-            MessageLocation::Outbox(_) => {
-                ExportPart::of_durable_message(MessageLocation::Inbox, Number::restored(false, partition, nth), &letter)
+            MessageLocation::Outbox(_) => ExportPart::of_durable_message(
+                MessageLocation::Inbox,
+                Number::restored(false, partition, nth),
+                &letter,
+            ),
+            location => {
+                ExportPart::of_durable_message(location, Number::restored(true, partition, nth), &letter)
             }
-            location => ExportPart::of_durable_message(location, Number::restored(true, partition, nth), &letter),
         };
         Some(part.ok_or_else(|| {
             CallError::Rejected("the request for an entity is malformed; nothing changed".into())

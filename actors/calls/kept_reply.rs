@@ -128,7 +128,12 @@ impl KeptReply {
     }
 
     /// Takes over the call after the handler has returned without replying. The holder replies later.
-    pub(crate) fn attach(self: Arc<Self>, delivery: Delivery, supervised: &SupervisedInstance, lease_guard: &LeaseGuard) {
+    pub(crate) fn attach(
+        self: Arc<Self>,
+        delivery: Delivery,
+        supervised: &SupervisedInstance,
+        lease_guard: &LeaseGuard,
+    ) {
         if delivery.is_cast() {
             return delivery.reply(self.end_cast());
         }

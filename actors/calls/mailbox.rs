@@ -12,7 +12,7 @@ use tumen_core::supervision::ActorName;
 
 use super::delivery::Delivery;
 use crate::overload::backlog::Backlog;
-use crate::overload::queue_budget::{QueueStep, QueueLoad, queued_size};
+use crate::overload::queue_budget::{QueueLoad, QueueStep, queued_size};
 use crate::supervision::{ActorTracker, SupervisedInstance};
 use crate::usage::Limit;
 
@@ -134,7 +134,11 @@ impl Mailbox {
 impl MailboxPlace {
     /// Gives this place to its message, or rejects a call to which the actor can't reply in time.
     #[inline(always)]
-    pub(crate) fn admit(self, delivery: &mut Delivery, actor_tracker: &ActorTracker) -> Result<(), CallError> {
+    pub(crate) fn admit(
+        self,
+        delivery: &mut Delivery,
+        actor_tracker: &ActorTracker,
+    ) -> Result<(), CallError> {
         delivery.unwrap_header()?;
 
         let mailbox = &self.mailbox;

@@ -128,7 +128,10 @@ pub(crate) fn is_fault(error: &CallError) -> bool {
     match error {
         CallError::NoPartition(_) => false,
         CallError::Rejected(_) => {
-            matches!(RejectReason::of(error), Some(NodeFull | BacklogFull | NotRunning | KeysFull | Unavailable))
+            matches!(
+                RejectReason::of(error),
+                Some(NodeFull | BacklogFull | NotRunning | KeysFull | Unavailable)
+            )
         }
         _ => true,
     }

@@ -18,7 +18,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::cluster::configuration::Key;
-use tumen_core::cluster::consensus::control::{Command, ControlState, CommandOutcome};
+use tumen_core::cluster::consensus::control::{Command, CommandOutcome, ControlState};
 use tumen_core::cluster::consensus::frames::{CoordinatorFrame, LeaseFrame};
 use tumen_core::cluster::consensus::lease::{self, Release, Reply};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest, RequestResult};
@@ -28,7 +28,7 @@ use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::membership::member::{Member, NodeInfo};
 use tumen_core::cluster::placement::coordinator::{
-    AskError, Coordinator, Action, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, Urgency,
+    Action, AskError, Coordinator, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, Urgency,
     certify_change,
 };
 use tumen_core::cluster::placement::failed_starts;
@@ -40,9 +40,9 @@ use tumen_core::{MonotonicTime, SortedMap};
 
 use crate::clock::Clock;
 use crate::codec;
+use crate::maintenance_timer;
 use crate::task;
 use crate::transport::{Channel, Probe, Transport};
-use crate::maintenance_timer;
 
 /// Timeout for a dial that is meant to prove a crash. "Connection refused" arrives immediately.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);

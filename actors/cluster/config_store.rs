@@ -16,7 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tumen_core::cluster::configuration::{Change, Configuration, ConfigurationEntry, Followed, Key, WatchEvent, Watcher};
+use tumen_core::cluster::configuration::{
+    Change, Configuration, ConfigurationEntry, Followed, Key, WatchEvent, Watcher,
+};
 use tumen_core::ids::{ClusterId, ConfigVersion};
 use tumen_core::wire::stable_hash;
 

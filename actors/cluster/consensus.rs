@@ -80,9 +80,9 @@ use rpc::{Reply, Request};
 use types::{LogId, Raft, StoredMembership, Vote};
 
 use crate::clock;
+use crate::maintenance_timer;
 use crate::store::Store;
 use crate::task;
-use crate::maintenance_timer;
 
 /// Timeout for openraft's shutdown.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);

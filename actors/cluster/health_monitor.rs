@@ -28,8 +28,8 @@ use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
 use tumen_core::supervision::{FailingWork, TroubleReport};
 
 use crate::clock::Clock;
-use crate::task;
 use crate::maintenance_timer;
+use crate::task;
 use crate::watch;
 
 /// Health warns once a name directory is this full.

@@ -14,7 +14,7 @@ use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::{Permit, has_outsiders};
 use tumen_core::cluster::consensus::frames::LeaseFrame;
 use tumen_core::cluster::consensus::lease::{
-    Config, Decision, Action, Holder, Need, LeaseDenial, Release, Reply, Request, Tuner,
+    Action, Config, Decision, Holder, LeaseDenial, Need, Release, Reply, Request, Tuner,
 };
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -24,9 +24,9 @@ use tumen_core::ids::{NodeBoot, NodeName, Version};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::codec;
+use crate::maintenance_timer;
 use crate::task;
 use crate::transport::{Channel, Transport};
-use crate::maintenance_timer;
 
 /// Time without a lease from which the node logs a warning.
 const LONG_PAUSE: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ use tokio::task::AbortHandle;
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::bootstrap::Search;
 use tumen_core::cluster::membership::gossip::{
-    Config, ConfigError, Action, Membership as MembershipLogic, View,
+    Action, Config, ConfigError, Membership as MembershipLogic, View,
 };
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::membership::member::NodeInfo;
@@ -38,9 +38,9 @@ pub use self::seeds::{ALONE_WAIT_MAX, AloneCheck, SEEDS_MAX, SeedDiscovery, Seed
 pub use self::sessions::PeerSessions;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
+use crate::maintenance_timer;
 use crate::task;
 use crate::transport::{Channel, Event, SendError, Transport};
-use crate::maintenance_timer;
 use crate::watch;
 
 /// The most packets that wait in the mailbox. Further ones are dropped, which gossip tolerates.

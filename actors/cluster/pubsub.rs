@@ -28,10 +28,10 @@ use tumen_core::time::MonotonicTime;
 use super::membership::Members;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
+use crate::maintenance_timer;
 use crate::subscription::{self, SubscriberQueue, Unsubscribe};
 use crate::task;
 use crate::transport::{Channel, Event, Session, Transport};
-use crate::maintenance_timer;
 
 /// Event that a subscriber receives.
 pub type TopicEvent = subscription::SubscriptionEvent<Message>;

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::entities::messages::requests::{MessageSnapshotPage, MessageSnapshotStep, Held};
+use tumen_core::entities::messages::requests::{Held, MessageSnapshotPage, MessageSnapshotStep};
 use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::calls::export_parts::{PART_LEN, Pages, all_parts};
 use crate::clock::random_u64;
 use crate::codec;
@@ -77,7 +77,12 @@ impl Cuts {
         {
             self.by_id.remove(&first);
         }
-        let new = || MessageSnapshot { token: random_u64(), stage: Stage::Held, parts: None, expires_at: now + HELD_FOR };
+        let new = || MessageSnapshot {
+            token: random_u64(),
+            stage: Stage::Held,
+            parts: None,
+            expires_at: now + HELD_FOR,
+        };
         self.by_id.entry(id).or_insert_with(new).token
     }
 
@@ -129,11 +134,15 @@ impl Cuts {
                     ))))
                 });
             }
-            (MessageSnapshotStep::Release { token }, Some(cut)) if cut.token == token && cut.parts.is_some() => {
+            (MessageSnapshotStep::Release { token }, Some(cut))
+                if cut.token == token && cut.parts.is_some() =>
+            {
                 cut.stage = Stage::Released;
                 cut.expires_at = now + KEPT_FOR;
             }
-            (MessageSnapshotStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
+            (MessageSnapshotStep::Keep, Some(cut)) if cut.stage == Stage::Released => {
+                cut.expires_at = now + KEPT_FOR
+            }
             // Only the release step confirms that the pause lasted long enough, so no page is sent before it (O9).
             (
                 MessageSnapshotStep::Read { from },
@@ -152,6 +161,7 @@ impl Cuts {
 /// Handles a [`MessageSnapshotStep::Read`]. May wait for the disk.
 fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
     let page = pages.lock().read(from, PART_LEN)?;
-    let (parts, more) = page.ok_or_else(|| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))?;
+    let (parts, more) =
+        page.ok_or_else(|| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))?;
     encode_reply(&MessageSnapshotPage { parts, more })
 }

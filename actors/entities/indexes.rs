@@ -17,6 +17,6 @@
 pub(crate) mod changes;
 pub(crate) mod comparison;
 pub(crate) mod index;
+pub(crate) mod maintenance;
 pub(crate) mod rounds;
 pub(crate) mod sample;
-pub(crate) mod maintenance;

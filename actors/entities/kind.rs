@@ -216,9 +216,8 @@ impl Trigger {
         match self {
             Self::Activate => HandlerKind::Start,
             Self::Message(message, _) => HandlerKind::Message(*message),
-            Self::Returned(durable_message) => {
-                DurableMessage::decode(durable_message).map_or(HandlerKind::Other, |it| HandlerKind::Message(it.message))
-            }
+            Self::Returned(durable_message) => DurableMessage::decode(durable_message)
+                .map_or(HandlerKind::Other, |it| HandlerKind::Message(it.message)),
             Self::Reminder(_) | Self::Timer => HandlerKind::Timer,
             Self::Restart => HandlerKind::Other,
             Self::Deactivate => HandlerKind::Stop,

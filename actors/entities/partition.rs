@@ -40,11 +40,11 @@ use self::records::Records;
 use crate::calls::delivery::Delivery;
 use crate::calls::state_machine::DurableLog;
 use crate::cluster::LeaseGuard;
+use crate::maintenance_timer;
 use crate::partitions::Router;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::{LockedLog, WorkerLog};
 use crate::supervision::SupervisedInstance;
-use crate::maintenance_timer;
 
 /// Longest sleep before a reminder or a deactivation. It is limited because the wall clock may be adjusted during the
 /// sleep.

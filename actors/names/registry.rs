@@ -118,7 +118,8 @@ impl Registry {
         let mailbox = Arc::<Mailbox>::default();
         let actor_tracker = self.shared.lease_guard.actor_tracker().clone();
         let runtime = self.shared.runtime.clone();
-        let hosted = Arc::new(HostedMailbox::new(cell, kind, actor, Arc::clone(&mailbox), actor_tracker, runtime));
+        let hosted =
+            Arc::new(HostedMailbox::new(cell, kind, actor, Arc::clone(&mailbox), actor_tracker, runtime));
         let entrance = Arc::clone(&hosted);
         let deliver = move |delivery: Delivery| {
             // Catch panics, which would abort a batch halfway although it has casts for other actors.
@@ -448,10 +449,14 @@ impl Actor for RegistryActor {
 /// Returns the actor's exit reason, if the event reports one.
 fn exit_reason(event: SupervisionEvent) -> Option<(ActorId, Reason)> {
     match event {
-        SupervisionEvent::ActorFailed(actor, cause) => Some((actor.get_id(), Reason::Crashed(cause.to_string()))),
+        SupervisionEvent::ActorFailed(actor, cause) => {
+            Some((actor.get_id(), Reason::Crashed(cause.to_string())))
+        }
         SupervisionEvent::ActorTerminated(actor, _, reason) => {
             let reason = match reason.as_deref() {
-                Some(cause @ ("killed" | "actor_task_cancelled")) => Reason::Crashed(format!("it was {cause}")),
+                Some(cause @ ("killed" | "actor_task_cancelled")) => {
+                    Reason::Crashed(format!("it was {cause}"))
+                }
                 Some(_) | None => Reason::Normal,
             };
             Some((actor.get_id(), reason))

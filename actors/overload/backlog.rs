@@ -125,7 +125,13 @@ impl Backlog {
 }
 
 impl State {
-    fn call(&self, method: MessageId, arrived_at: MonotonicTime, deadline: Instant, callers: &CallChain) -> Call {
+    fn call(
+        &self,
+        method: MessageId,
+        arrived_at: MonotonicTime,
+        deadline: Instant,
+        callers: &CallChain,
+    ) -> Call {
         let deadline = self.moment_of(deadline);
         Call { method, arrived_at, deadline, work: callers.work(), depth: callers.holders() }
     }

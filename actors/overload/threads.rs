@@ -25,7 +25,7 @@ use tumen_core::overload::{Begun, Slices};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub(crate) use self::handlers::Handler;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// The control threads wake at this interval anyway.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

@@ -26,7 +26,7 @@ use tumen_core::{PartitionId, SortedMap};
 
 use crate::calls::delivery::Delivery;
 use crate::calls::export_parts::{Pages, all_parts};
-use crate::replication::{OpenConsistentSnapshot, FrozenState, WorkerLog};
+use crate::replication::{FrozenState, OpenConsistentSnapshot, WorkerLog};
 use crate::{codec, task, watch};
 
 /// Number of snapshots that a partition keeps. A further one replaces the snapshot that would expire first. Each keeps

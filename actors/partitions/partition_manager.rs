@@ -326,7 +326,12 @@ impl PartitionManager {
         self.update_complete(state, partition);
     }
 
-    fn watch(&self, kind: &WorkerKind, partition: PartitionId, waiting: Arc<AtomicUsize>) -> SupervisedInstance {
+    fn watch(
+        &self,
+        kind: &WorkerKind,
+        partition: PartitionId,
+        waiting: Arc<AtomicUsize>,
+    ) -> SupervisedInstance {
         let name = if kind.runs_entities() {
             ActorName::entities(partition)
         } else {

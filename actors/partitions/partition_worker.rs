@@ -118,7 +118,9 @@ impl PartitionWorker {
                 InstanceState::Running { .. } | InstanceState::Restoring => {
                     handled = boxed_in_place(|| self.serve(state, batch)).await;
                 }
-                InstanceState::Pausing { .. } | InstanceState::Starting { .. } | InstanceState::Ended => self.hold(state, batch),
+                InstanceState::Pausing { .. } | InstanceState::Starting { .. } | InstanceState::Ended => {
+                    self.hold(state, batch)
+                }
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
             PartitionWorkerMsg::Finish(done) => {
@@ -160,8 +162,11 @@ impl PartitionWorker {
         let worker = &mut state.worker;
         let gate = self.supervised.gate_of_timer(worker.limit_of_next_timer());
         let timer = worker.name_of_next_timer();
-        let handled =
-            self.supervised.run(HandlerKind::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
+        let handled = self
+            .supervised
+            .run(HandlerKind::Timer, pin!(async { worker.handle_timer().await }))
+            .behind(gate)
+            .await;
         if let Some(timer) = timer {
             self.supervised.record_timer(&timer, &handled);
         }

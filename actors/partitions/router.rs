@@ -190,7 +190,11 @@ impl Router {
         self.shared.unregistered.handle_snapshot(snapshot);
         self.shared.casts.handle_snapshot(snapshot);
         self.shared.lease_guard.actor_tracker().callers().forget_returned(snapshot);
-        self.shared.lease_guard.actor_tracker().callers().set_all_read_ids(snapshot.all_have(Feature::CallIds));
+        self.shared
+            .lease_guard
+            .actor_tracker()
+            .callers()
+            .set_all_read_ids(snapshot.all_have(Feature::CallIds));
         self.shared.lease_guard.actor_tracker().callers().set_members(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);

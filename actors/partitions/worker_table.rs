@@ -249,7 +249,8 @@ impl Mailbox {
     #[cold]
     fn find_capacity(&self, delivery: &mut Delivery) -> bool {
         let Some(load) = &self.load else { return true };
-        self.is_from_runtime(delivery) || delivery.take_capacity(load, self.supervised.actor_tracker().queue_budget())
+        self.is_from_runtime(delivery)
+            || delivery.take_capacity(load, self.supervised.actor_tracker().queue_budget())
     }
 
     /// Returns whether tumen itself has sent this message. Such messages are limited where they are sent.

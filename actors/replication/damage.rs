@@ -36,7 +36,7 @@ use super::store::Disk;
 use super::store::states::StateWriter;
 use super::store::storage::ReplicaStorage;
 use crate::table::{Outlook, Rewrite, Table, TableError};
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Bounds of the delay between two attempts. Within these bounds, attempts take a tenth of the time.

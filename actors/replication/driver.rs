@@ -181,7 +181,12 @@ impl Driver {
     }
 
     /// Quarantines a primary's replica. Then deletes the replica, and releases the epoch.
-    fn set_aside_and_renew(self: &Arc<Self>, replica: &Arc<LocalReplica>, fence: Fence, reason: &'static str) {
+    fn set_aside_and_renew(
+        self: &Arc<Self>,
+        replica: &Arc<LocalReplica>,
+        fence: Fence,
+        reason: &'static str,
+    ) {
         if !self.storage.disk().is_some_and(|disk| disk.is_real()) {
             return self.renew_replica(replica, Some(fence));
         }

@@ -59,7 +59,8 @@ impl Peers {
     ) -> Vec<&'a Member> {
         let counts =
             |member: &Member| snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(member.name()));
-        let responses = |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
+        let responses =
+            |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
         let mut members: Vec<_> = snapshot
             .members
             .iter()

@@ -54,7 +54,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Awaited, Body, Config, DeferredReply, Action, Phase, Primary, ReplicaId, ReplicaLog,
+    AckPolicy, Action, Awaited, Body, Config, DeferredReply, Phase, Primary, ReplicaId, ReplicaLog,
 };
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::MonotonicTime;
@@ -436,15 +436,20 @@ impl LocalReplica {
     ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
         let kinds = self.read().kinds.clone();
         // Reading a state takes long, so it happens outside the lock.
-        let (state, state_error) = match ReplicatedState::restore(kinds.clone(), self.partition, image.clone()) {
-            Ok(state) if state.applied() != header.position => {
-                let reason = format!("it is at position {}, expected {}", state.applied(), header.position);
-                return Err(StateError::Snapshot(reason));
-            }
-            Ok(state) => (state, None),
-            // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
-            Err(reason) => (ReplicatedState::unreadable(kinds, self.partition, header.position, image.clone()), Some(reason)),
-        };
+        let (state, state_error) =
+            match ReplicatedState::restore(kinds.clone(), self.partition, image.clone()) {
+                Ok(state) if state.applied() != header.position => {
+                    let reason =
+                        format!("it is at position {}, expected {}", state.applied(), header.position);
+                    return Err(StateError::Snapshot(reason));
+                }
+                Ok(state) => (state, None),
+                // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
+                Err(reason) => (
+                    ReplicatedState::unreadable(kinds, self.partition, header.position, image.clone()),
+                    Some(reason),
+                ),
+            };
 
         if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {
             let reason =
@@ -489,7 +494,12 @@ impl LocalReplica {
     }
 
     /// Applies the number of replicas that the operator wants, according to a snapshot.
-    pub(crate) fn handle_replication(&self, now: MonotonicTime, snapshot: &Snapshot, out: &mut ReplicaActions) {
+    pub(crate) fn handle_replication(
+        &self,
+        now: MonotonicTime,
+        snapshot: &Snapshot,
+        out: &mut ReplicaActions,
+    ) {
         let group = if snapshot.has_tables() { snapshot.group(self.partition.group) } else { None };
         self.tell_primary(out, |logic| {
             logic.handle_replication(now, group.map(|group| group.spec.replication))
@@ -644,7 +654,8 @@ impl LocalReplica {
         let inner = self.read();
         let stats = &mut stats[inner.config.mode as usize];
         stats.phases.add(&inner.phases);
-        stats.unusable += u64::from(inner.applied.error().is_some_and(|reason| *reason != StateError::Unnumbered));
+        stats.unusable +=
+            u64::from(inner.applied.error().is_some_and(|reason| *reason != StateError::Unnumbered));
         inner.role.add_to_stats(stats);
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::task::coop;
 
 use super::pipe::{Peer, Pipe};
-use super::{StreamAborted, End, Streams, Ticket};
+use super::{End, StreamAborted, Streams, Ticket};
 use crate::tasks::{LinkedStream, STREAM_TASK, Tasks};
 use crate::{caller, maintenance_timer};
 
@@ -146,7 +146,11 @@ impl Sender {
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        self.pipe.cut(if self.owner.signal().is_stopping() { StreamAborted::ActorEnded } else { StreamAborted::Dropped });
+        self.pipe.cut(if self.owner.signal().is_stopping() {
+            StreamAborted::ActorEnded
+        } else {
+            StreamAborted::Dropped
+        });
     }
 }
 
@@ -155,7 +159,10 @@ impl Reader {
     /// as a rejection.
     pub fn claim(streams: &Arc<Streams>, ticket: Ticket) -> Self {
         let pipe = if ticket.node == *streams.transport.local() {
-            streams.find(ticket.pipe).filter(|pipe| pipe.claim(Peer::LocalReader)).ok_or(StreamAborted::Unknown)
+            streams
+                .find(ticket.pipe)
+                .filter(|pipe| pipe.claim(Peer::LocalReader))
+                .ok_or(StreamAborted::Unknown)
         } else {
             streams.add(Peer::Sender(ticket)).ok_or(StreamAborted::TooMany)
         };

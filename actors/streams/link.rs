@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use tumen_core::NodeBoot;
 
 use super::pipe::Pipe;
-use super::{BUSY_TICKS_MAX, StreamAborted, End, Streams, TICK};
+use super::{BUSY_TICKS_MAX, End, StreamAborted, Streams, TICK};
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, Service};
-use crate::{codec, task, maintenance_timer};
+use crate::{codec, maintenance_timer, task};
 
 /// Bytes of chunks after which a request takes no further frame.
 const BATCH_LEN: usize = 256 << 10;
@@ -108,7 +108,8 @@ pub(super) fn enqueue(pipe: &Arc<Pipe>, to: &NodeBoot, is_sending: bool) {
 async fn run(streams: Arc<Streams>, to: NodeBoot) {
     while let Some(reading) = take_reading(&streams, &to) {
         let (pipes, request) = gather(&streams, &to, reading);
-        let Some(known) = maintenance_timer::timeout(DELIVER_WITHIN, deliver(&streams, &to, &request)).await else {
+        let Some(known) = maintenance_timer::timeout(DELIVER_WITHIN, deliver(&streams, &to, &request)).await
+        else {
             pipes.iter().for_each(|pipe| pipe.handle_lost(StreamAborted::Silent));
             continue;
         };

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tumen_core::NodeBoot;
 
 use super::link::{self, Chunk, Credit, Frame, Message};
-use super::{BUSY_TICKS_MAX, StreamAborted, End, SILENT_TICKS_MAX, Streams, Ticket, WINDOW_MIN};
+use super::{BUSY_TICKS_MAX, End, SILENT_TICKS_MAX, StreamAborted, Streams, Ticket, WINDOW_MIN};
 use crate::caller::Caller;
 use crate::tasks::LinkedStream;
 use crate::transport::Session;

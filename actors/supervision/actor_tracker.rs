@@ -16,7 +16,7 @@ use tumen_core::cluster::configuration::shedding::Shedding;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision, Trouble, shortened};
+use tumen_core::supervision::{ActorName, HandlerKind, Role, Supervision, Trouble, shortened};
 
 use super::failure::Panic;
 use super::history::{History, Past};
@@ -26,8 +26,8 @@ use super::own_starts::OwnStarts;
 use super::reported::{Reported, ReportedTroubles};
 use super::run::catch_panic;
 use super::stop_signal::StopSignal;
-use super::tree::{TreeEntry, TreeRole};
 use super::supervised_instance::{Instance, SupervisedInstance};
+use super::tree::{TreeEntry, TreeRole};
 use super::work::WorkOutcomes;
 use crate::caller::Callers;
 use crate::clock::Clock;
@@ -36,7 +36,7 @@ use crate::overload::limits::Limits;
 use crate::overload::queue_budget::QueueBudget;
 use crate::overload::threads::Threads;
 use crate::restore_pause::RestorePause;
-use crate::usage::{Limit, Rates, Receiver, UsageRow, Usage, View};
+use crate::usage::{Limit, Rates, Receiver, Usage, UsageRow, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
 pub type Injector = Arc<dyn Fn(&ActorName, HandlerKind) -> Option<Fault> + Send + Sync>;
@@ -189,7 +189,12 @@ impl ActorTracker {
     }
 
     /// As [`Self::watch`], with a signal that exists already.
-    pub fn watch_with(&self, actor: ActorName, policy: Supervision, signal: StopSignal) -> SupervisedInstance {
+    pub fn watch_with(
+        &self,
+        actor: ActorName,
+        policy: Supervision,
+        signal: StopSignal,
+    ) -> SupervisedInstance {
         SupervisedInstance::register(self.clone(), actor, policy, signal, None)
     }
 
@@ -199,10 +204,12 @@ impl ActorTracker {
     /// It panicked with this text.
     pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
         let supervised = self.watch(name.clone(), Supervision::new());
-        supervised.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(|err| {
-            self.count(name, Count::Panic);
-            self.record_failure(name, &format!("it panicked: {err}"));
-        })
+        supervised.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(
+            |err| {
+                self.count(name, Count::Panic);
+                self.record_failure(name, &format!("it panicked: {err}"));
+            },
+        )
     }
 
     /// Reports a problem until the result is dropped. Another report of the same problem replaces the detail, and keeps
@@ -401,7 +408,9 @@ impl ActorTracker {
         match method {
             HandlerKind::Message(message) => self.message_name(message),
             HandlerKind::Timer => "(timer)".to_owned(),
-            HandlerKind::Start | HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => "(other)".to_owned(),
+            HandlerKind::Start | HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => {
+                "(other)".to_owned()
+            }
         }
     }
 

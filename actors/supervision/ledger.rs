@@ -95,7 +95,13 @@ impl Ledger {
     }
 
     /// Adds a failure, which is reported as the problem `trouble` if it recurs.
-    pub(super) fn add_failure(&mut self, now: MonotonicTime, actor: &ActorName, trouble: Trouble, error: &str) {
+    pub(super) fn add_failure(
+        &mut self,
+        now: MonotonicTime,
+        actor: &ActorName,
+        trouble: Trouble,
+        error: &str,
+    ) {
         let first =
             || Failures { streak: Streak::new(now), last_name: String::new(), last_error: String::new() };
         let record = self.record(actor);

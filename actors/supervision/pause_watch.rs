@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::actor_tracker::ActorTracker;
-use super::watchdog::Watchdog;
 use super::supervised_instance::{Instance, InterruptReason};
+use super::watchdog::Watchdog;
 
 /// The default limit, unless the grace of silent nodes needs a longer one.
 const DEFAULT_LIMIT_MIN: Duration = Duration::from_secs(5);
@@ -30,7 +30,8 @@ impl PauseWatch {
     /// Call it with each check of the [`Watchdog`].
     pub(crate) fn check(&mut self) {
         // Counted in checks, because a process that was frozen may have its lease back in a moment.
-        self.paused_for = self.actor_tracker.time_without_lease().min(self.paused_for + Watchdog::CHECK_EVERY);
+        self.paused_for =
+            self.actor_tracker.time_without_lease().min(self.paused_for + Watchdog::CHECK_EVERY);
         if self.paused_for.is_zero() {
             return;
         }

@@ -29,7 +29,13 @@ struct Entry {
 }
 
 impl ReportedTroubles {
-    pub(super) fn add(&self, now: MonotonicTime, actor: ActorName, trouble: Trouble, detail: &str) -> Reported {
+    pub(super) fn add(
+        &self,
+        now: MonotonicTime,
+        actor: ActorName,
+        trouble: Trouble,
+        detail: &str,
+    ) -> Reported {
         let subject = ReportTarget { actor, trouble };
         let mut entries = self.0.lock();
         let new = Entry { since: now, detail: String::new(), holders: 0, start_now: None };

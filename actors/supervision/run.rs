@@ -29,10 +29,10 @@ use tumen_core::names::registry::claim::Blameless;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::{HandlerKind, Supervision, shortened};
 
+use super::actor_tracker::{Fault, Injector};
 use super::failure::{Failure, Panic};
 use super::ledger::Count;
-use super::actor_tracker::{Fault, Injector};
-use super::supervised_instance::{InterruptReason, Waiter, SupervisedInstance};
+use super::supervised_instance::{InterruptReason, SupervisedInstance, Waiter};
 use crate::overload::gate::{Gate, Held};
 use crate::overload::threads::{Handler, RunQueueId};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
@@ -247,7 +247,8 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         }
 
         let may_begin = self.guard.waiter.is_none() && self.guard.begin()?;
-        let has_gate = self.guard.gate.is_some() || self.guard.supervised.actor_tracker().threads().are_full();
+        let has_gate =
+            self.guard.gate.is_some() || self.guard.supervised.actor_tracker().threads().are_full();
         let is_open = !has_gate || self.guard.pass_gate(cx)?;
         let polls_at_once = may_begin && is_open;
         if polls_at_once && let Poll::Ready(output) = self.poll_future(cx) {
@@ -278,7 +279,9 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         let _holding = guard.held.as_ref().map(|held| held.permit.hold());
         let future = self.future.as_mut().expect("a run is not polled after its end");
         let attributed = || match guard.work() {
-            Some(work) => guard.supervised.actor_tracker().crashes().attribute(&work, || future.poll_unpin(cx)),
+            Some(work) => {
+                guard.supervised.actor_tracker().crashes().attribute(&work, || future.poll_unpin(cx))
+            }
             None => future.poll_unpin(cx),
         };
         let poll = || catch_panic(attributed);
@@ -321,7 +324,9 @@ impl Guard<'_> {
             _ if !self.needs_lease => true,
             HandlerKind::Message(_) | HandlerKind::Timer => true,
             // Entities start by the thousand and rarely wait, so they become waiters only when they do.
-            HandlerKind::Start => self.entity.is_some() && self.supervised.actor_tracker().has_or_awaits_lease(),
+            HandlerKind::Start => {
+                self.entity.is_some() && self.supervised.actor_tracker().has_or_awaits_lease()
+            }
             HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => false,
         };
 
@@ -354,7 +359,9 @@ impl Guard<'_> {
             HandlerKind::Message(method) => method,
             HandlerKind::Timer => MessageId(0),
             HandlerKind::Start if self.entity.is_some() => MessageId(1),
-            HandlerKind::Start | HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => return Ok(true),
+            HandlerKind::Start | HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => {
+                return Ok(true);
+            }
         };
 
         let line = RunQueueId::of(method, self.has_begun);
@@ -436,7 +443,11 @@ impl Guard<'_> {
     #[cold]
     fn check_crashes(&self) -> Result<(), Interrupted> {
         let Some(work) = self.work() else { return Ok(()) };
-        self.supervised.actor_tracker().crashes().check(&work).map_err(|err| Interrupted::Failed(err.to_string()))
+        self.supervised
+            .actor_tracker()
+            .crashes()
+            .check(&work)
+            .map_err(|err| Interrupted::Failed(err.to_string()))
     }
 
     /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.
@@ -494,7 +505,8 @@ impl Guard<'_> {
         waiter.waker.clone_from(cx.waker());
 
         // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
-        let may_poll = is_open && (!self.needs_lease || self.supervised.actor_tracker().has_or_awaits_lease());
+        let may_poll =
+            is_open && (!self.needs_lease || self.supervised.actor_tracker().has_or_awaits_lease());
         self.check_replaced()?;
         match waiter.order {
             Some(InterruptReason::Restart) => return Err(Interrupted::Restarted),

@@ -12,10 +12,10 @@ use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
 use tumen_core::partitions::request::Reply;
-use tumen_core::supervision::{self, HandlerKind, ActorName, Role, Supervision};
+use tumen_core::supervision::{self, ActorName, HandlerKind, Role, Supervision};
 
-use super::ledger::Count;
 use super::actor_tracker::ActorTracker;
+use super::ledger::Count;
 use super::part::{Link, Part};
 use super::run::{Interrupted, Run};
 use super::stop_signal::StopSignal;
@@ -282,8 +282,9 @@ impl SupervisedInstance {
 
     /// Returns whether a caller waits for a later reply, or a handler has been running for this time.
     pub(crate) fn has_work_since(&self, time: Duration) -> bool {
-        let is_long =
-            |it: Handling| matches!(it.activity, HandlerKind::Message(_) | HandlerKind::Timer) && it.age >= time;
+        let is_long = |it: Handling| {
+            matches!(it.activity, HandlerKind::Message(_) | HandlerKind::Timer) && it.age >= time
+        };
         self.0.kept_calls.load(Ordering::Relaxed) > 0
             || self.instance().handling(Instant::now()).is_some_and(is_long)
     }
@@ -434,7 +435,12 @@ impl Instance {
             });
         }
         let handler_kind = self.polls.activity();
-        Some(Handling { activity: handler_kind, entity: self.polls.entity(), age: Duration::ZERO, is_stuck: false })
+        Some(Handling {
+            activity: handler_kind,
+            entity: self.polls.entity(),
+            age: Duration::ZERO,
+            is_stuck: false,
+        })
     }
 
     pub(super) fn mailbox_len(&self) -> Option<usize> {

@@ -16,12 +16,12 @@ use tumen_core::SortedMap;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, Finding, Role, Trouble, shortened};
 
+use super::actor_tracker::ActorTracker;
 use super::history::History;
 use super::observed::RuntimeActor;
-use super::actor_tracker::ActorTracker;
 use super::part::Part;
-use super::tree::{TreeEntry, TreeQuery, TreeRole};
 use super::supervised_instance::{Handling, Instance};
+use super::tree::{TreeEntry, TreeQuery, TreeRole};
 
 /// Number of entries below one entry, unless the query sets another.
 pub const DEFAULT_LIMIT: usize = 5;

@@ -15,9 +15,9 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
-use crate::overload::queue_budget::{QueueStep, PAGE, QueueBudget, queued_size};
+use crate::overload::queue_budget::{PAGE, QueueBudget, QueueStep, queued_size};
 use crate::supervision::SupervisedInstance;
-use crate::{call_chain, task, maintenance_timer};
+use crate::{call_chain, maintenance_timer, task};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
 const INBOX_LEN_MAX: usize = 4096;

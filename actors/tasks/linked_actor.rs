@@ -25,7 +25,7 @@ use super::{Owner, SpawnError};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::call_chain::as_part_of;
 use crate::supervision::{Count, Failure, Interrupted, NamedCell, Part, StopSignal, SupervisedInstance};
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 type Exit = Result<(), Interrupted>;
 
@@ -260,8 +260,10 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
-        self.run(myself.get_cell(), HandlerKind::Start, async { self.actor.pre_start(myself, arguments).await })
-            .await
+        self.run(myself.get_cell(), HandlerKind::Start, async {
+            self.actor.pre_start(myself, arguments).await
+        })
+        .await
     }
 
     async fn post_start(
@@ -293,9 +295,10 @@ impl<A: Actor> Actor for Wrapper<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         *self.failure_below.lock() = match &event {
-            SupervisionEvent::ActorFailed(_, reason) => {
-                Some(Failure { text: format!("an actor below it failed: {reason}"), ..(self.read_error)(reason) })
-            }
+            SupervisionEvent::ActorFailed(_, reason) => Some(Failure {
+                text: format!("an actor below it failed: {reason}"),
+                ..(self.read_error)(reason)
+            }),
             _ => None,
         };
         self.run(myself.get_cell(), HandlerKind::Other, async {

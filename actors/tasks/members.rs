@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tokio::time::Instant;
-use tumen_core::supervision::{HandlerKind, ActorName, SUCCEEDED_AFTER, Work};
+use tumen_core::supervision::{ActorName, HandlerKind, SUCCEEDED_AFTER, Work};
 
 use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::linked_streams::stream_of_task;
 use super::{Owner, State, Stop, Tasks, Watchdog};
 use crate::call_chain::as_part_of;
-use crate::supervision::{Count, Failure, Interrupted, ActorTracker, Part, StopSignal, WorkOutcome, WorkRun};
+use crate::supervision::{ActorTracker, Count, Failure, Interrupted, Part, StopSignal, WorkOutcome, WorkRun};
 use crate::task;
 
 /// A task of this age counts as one that never finishes.

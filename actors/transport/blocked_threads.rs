@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// The control threads wake at this interval anyway, so an idle node has no further wake-up.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

@@ -222,7 +222,9 @@ async fn handshake(
 
     let (body, proven) = proofs.receive(&mut socket, Role::Acceptor).await?;
     let (peer, current) = match decode_message(&body)? {
-        Verdict::Refused(rejection) => return Err(HandshakeError::Refused { refusal: rejection, by_us: false }),
+        Verdict::Refused(rejection) => {
+            return Err(HandshakeError::Refused { refusal: rejection, by_us: false });
+        }
         // The acceptor accepts any caller, without knowing the cookie itself.
         Verdict::Welcome { .. } if !proven => {
             return Err(HandshakeError::Refused { refusal: PeerRejection::Cookie, by_us: true });

@@ -17,7 +17,7 @@ use super::handshake::Lane;
 use super::link::{Agreement, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane, progress};
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// How long the application's runtime may be blocked. Without this limit, the control threads would keep renewing the
 /// lease of a node that handles no calls.

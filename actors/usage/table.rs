@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use tumen_core::sorting::SharedSort;
-use tumen_core::supervision::{HandlerKind, ActorName, Role};
+use tumen_core::supervision::{ActorName, HandlerKind, Role};
 
 const ROWS_MAX: usize = 4096;
 /// A full table keeps this many rows with the most messages, as many with the most rejections, and as many with the

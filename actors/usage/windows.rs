@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Sample;
-use super::table::{UsageRow, UsageKey, Table, Tally};
+use super::table::{Table, Tally, UsageKey, UsageRow};
 
 const WINDOW: Duration = Duration::from_secs(5);
 /// A shorter time would turn the first message into a high rate.

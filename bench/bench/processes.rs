@@ -130,7 +130,8 @@ impl BenchProcess {
             Ok((child, BufReader::new(output)))
         };
 
-        let (child, output) = start().map_err(|err| ProcessError::Child { contestant, part: role, why: err })?;
+        let (child, output) =
+            start().map_err(|err| ProcessError::Child { contestant, part: role, why: err })?;
         Ok(Self { contestant, role, child, output })
     }
 

@@ -157,7 +157,11 @@ fn run_round(nodes: &mut [BenchProcess], entities: u64, events: u64) -> Result<C
     }
     if (lags.len() as u64) < events {
         let reason = format!("only {} of {events} events were projected", lags.len());
-        return Err(ProcessError::Failed { contestant: Contestant::Projections, part: Role::Caller, why: reason });
+        return Err(ProcessError::Failed {
+            contestant: Contestant::Projections,
+            part: Role::Caller,
+            why: reason,
+        });
     }
 
     let lag = Percentiles::of(lags);

@@ -76,7 +76,11 @@ fn measure_case(waits: u64, threads: usize) -> Result<Case, ProcessError> {
     while count_parked(&mut primaries)? < waits {
         if begun.elapsed() > PARKED_WITHIN {
             let reason = format!("not all waits have reached their primaries within {PARKED_WITHIN:?}");
-            return Err(ProcessError::Failed { contestant: Contestant::Waits, part: Role::Caller, why: reason });
+            return Err(ProcessError::Failed {
+                contestant: Contestant::Waits,
+                part: Role::Caller,
+                why: reason,
+            });
         }
         std::thread::sleep(Duration::from_millis(10));
     }

@@ -56,7 +56,8 @@ pub(crate) fn issue(
 ) -> Result<(TlsFiles, Expiry), AuthorityError> {
     let name = nodes[0].as_str();
     let path = dir.join("ca.key");
-    let authority_key = text::read_file(&path).map_err(|reason| AuthorityError::NoAuthority { path, reason })?;
+    let authority_key =
+        text::read_file(&path).map_err(|reason| AuthorityError::NoAuthority { path, reason })?;
     let authority_key = KeyPair::from_pem(&authority_key)?;
 
     let files = files_of(dir, name, "");

@@ -15,8 +15,8 @@ use crate::cluster::replication::capacity::{KEYS_FULL, NODE_FULL};
 use crate::partitions::failure::{Cause, Failure, Form, in_doubt, without_advice};
 use crate::partitions::identity::Fingerprint;
 use crate::partitions::reject_reason::{
-    BACKLOG_FULL, BEFORE_ID, CONSISTENT_SNAPSHOT_LOST, NEEDS_CONSISTENT_SNAPSHOT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_MESSAGE, NO_WORKER,
-    NOT_RUNNING, RejectReason, UNDECIDED,
+    BACKLOG_FULL, BEFORE_ID, CONSISTENT_SNAPSHOT_LOST, NEEDS_CONSISTENT_SNAPSHOT, NEEDS_IDENTITY,
+    NO_SUCH_ENTITY, NO_SUCH_MESSAGE, NO_WORKER, NOT_RUNNING, RejectReason, UNDECIDED,
 };
 use crate::partitions::request::{CallError, MessageId, PublicCallError};
 use crate::partitions::session::KEY_REUSED;
@@ -225,7 +225,8 @@ impl From<PublicCallError> for CallError {
 /// If an earlier attempt got no response, the code is `worker_failed`, and the message quotes only the first clause of
 /// [`CONSISTENT_SNAPSHOT_LOST`].
 pub fn backup_rejection(message: &str) -> Option<RejectReason> {
-    let first_clause = CONSISTENT_SNAPSHOT_LOST.split_once(';').map_or(CONSISTENT_SNAPSHOT_LOST, |(clause, _)| clause);
+    let first_clause =
+        CONSISTENT_SNAPSHOT_LOST.split_once(';').map_or(CONSISTENT_SNAPSHOT_LOST, |(clause, _)| clause);
     if message.contains(first_clause) {
         Some(RejectReason::ConsistentSnapshotLost)
     } else if message.ends_with(NEEDS_CONSISTENT_SNAPSHOT) {

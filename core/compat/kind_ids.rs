@@ -1,6 +1,6 @@
 //! Kind ids in a cluster with versions before 0.1.2, which number the kinds of their own program and record nothing.
 
-use crate::cluster::deploys::kinds::{KnownKinds, KindIdTable, Program};
+use crate::cluster::deploys::kinds::{KindIdTable, KnownKinds, Program};
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, NodeInfo, workers_of};
 use crate::cluster::placement::snapshot::Snapshot;
@@ -142,11 +142,7 @@ impl KnownKinds {
 
 /// A snapshot lists the workers of a node, but not which of them are replicated. These are taken to be the same as in
 /// `program`.
-fn infer_kind_ids(
-    node: &NodeInfo,
-    program: &Program,
-    has_data: bool,
-) -> Result<KindIdTable, UnknownKindIds> {
+fn infer_kind_ids(node: &NodeInfo, program: &Program, has_data: bool) -> Result<KindIdTable, UnknownKindIds> {
     let mut replicated = Vec::new();
     for name in node.hosted().filter(|name| *name != WORKER_KIND) {
         match Kind::new(name).ok().and_then(|kind| program.get_key_value(&kind)) {

@@ -72,7 +72,12 @@ impl NodeReport {
     /// a failure.
     pub fn without_refused_end(self) -> Self {
         let Self::Refused { name, claim_number, reason, handover_state } = self else { return self };
-        Self::Ended { name, claim_number, exit: Some(Exit::Failed(reason)), handover_state: Some(handover_state) }
+        Self::Ended {
+            name,
+            claim_number,
+            exit: Some(Exit::Failed(reason)),
+            handover_state: Some(handover_state),
+        }
     }
 
     /// Returns the report for a primary without `Feature::TaggedFields`, which counts a rejected start as a failure.

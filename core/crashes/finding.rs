@@ -14,7 +14,7 @@ use crate::UnixMillis;
 use crate::cluster::configuration::{Configuration, Json, Key};
 use crate::partitions::request::MessageId;
 use crate::reserved::ConfigKey;
-use crate::supervision::{HandlerKind, ActorName, Role};
+use crate::supervision::{ActorName, HandlerKind, Role};
 
 const PREFIX: &str = ConfigKey::Crash.name();
 const ROLES: [Role; 6] =

@@ -2,7 +2,7 @@
 
 use twox_hash::XxHash3_64;
 
-use crate::supervision::{HandlerKind, ActorName, Role};
+use crate::supervision::{ActorName, HandlerKind, Role};
 
 /// One handler or hook of one actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

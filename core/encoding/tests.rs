@@ -399,7 +399,8 @@ fn an_error_names_the_field() {
     let shop = |number: &'static str| Shop { carts: vec![Pairs { number }] };
     let reason = decode::<Known>(&encode(&shop("secret")).unwrap()).unwrap_err().to_string();
     assert_eq!(reason, "field carts[0].number: invalid type: string, expected u8");
-    let reason = decode_positional::<Known>(&bincode(&Shop { carts: vec![Pairs { number: () }] })).unwrap_err();
+    let reason =
+        decode_positional::<Known>(&bincode(&Shop { carts: vec![Pairs { number: () }] })).unwrap_err();
     assert!(reason.to_string().starts_with("field carts[0]: invalid length 0"), "{reason}");
 }
 

@@ -38,7 +38,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::changes::{KeptData, Rewrites, UnknownParts};
 pub use self::duplicates::resolve_duplicates;
-pub use self::moves::{Container, PlaceOutcome, Place, keep_unknown_in};
+pub use self::moves::{Container, Place, PlaceOutcome, keep_unknown_in};
 pub use self::sampling::may_have_unknown;
 use super::read::parse;
 use super::tree::Value;

@@ -17,7 +17,7 @@ pub mod one_entity;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::messages::{DurableMessage, Number, MessageLocation};
+use super::messages::{DurableMessage, MessageLocation, Number};
 use super::{EntityRecord, split_id};
 use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
 
@@ -118,7 +118,11 @@ impl<'a> ExportPart<'a> {
         let is_at_sender = matches!(location, MessageLocation::Delayed(_)) && !message.from.is_empty();
         let mut part = vec![LETTER];
         put_sized(&mut part, if is_at_sender { message.from } else { message.to }.as_bytes());
-        collections::put_items(&mut part, location.collection(), [&Row::put(&location.key(number), &[bytes])]);
+        collections::put_items(
+            &mut part,
+            location.collection(),
+            [&Row::put(&location.key(number), &[bytes])],
+        );
         Some(part.into())
     }
 
@@ -129,8 +133,8 @@ impl<'a> ExportPart<'a> {
             let mut is_valid = true;
             collections::decode_items(change, |collection, row| {
                 let location = MessageLocation::of_key(collection, row.key()).map(|(location, _)| location);
-                is_valid &=
-                    !matches!(location, None | Some(MessageLocation::Outbox(_))) && DurableMessage::decode(row.value()).is_some();
+                is_valid &= !matches!(location, None | Some(MessageLocation::Outbox(_)))
+                    && DurableMessage::decode(row.value()).is_some();
             })?;
             if !is_valid {
                 return None;
@@ -150,7 +154,9 @@ impl<'a> ExportPart<'a> {
         let mut messages = Vec::new();
         collections::decode_items(change, |collection, row| {
             let place = MessageLocation::of_key(collection, row.key());
-            messages.extend(place.map(|(location, number)| (location, number, Bytes::copy_from_slice(row.value()))));
+            messages.extend(
+                place.map(|(location, number)| (location, number, Bytes::copy_from_slice(row.value()))),
+            );
         });
         messages
     }

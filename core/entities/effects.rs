@@ -22,7 +22,7 @@ pub use self::ledger::{Effect, Ledger};
 pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
 pub use super::messages::EFFECT_PREFIX as PREFIX;
 use crate::backoff::Backoff;
-pub use crate::compat::effect_progress::{History, EffectProgress};
+pub use crate::compat::effect_progress::{EffectProgress, History};
 
 /// Returns the receiver of an effect that the entity with this key starts.
 pub fn receiver(name: &str, id: u128, key: &str) -> String {

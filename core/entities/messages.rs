@@ -14,8 +14,8 @@
 
 mod budget;
 mod delayed;
-mod inbox;
 mod durable_message;
+mod inbox;
 mod moves;
 mod outbox;
 pub mod requests;
@@ -27,9 +27,9 @@ use std::fmt;
 
 pub use self::budget::{BudgetUse, MESSAGE_OVERHEAD};
 pub use self::delayed::DelayedShares;
-pub use self::inbox::{Failure, Inboxes};
 pub use self::durable_message::DurableMessage;
-pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, Moves, MessageLocation};
+pub use self::inbox::{Failure, Inboxes};
+pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, MessageLocation, Moves};
 pub use self::outbox::Outbox;
 pub use self::tally::{Gap, Received, Sent, Tally};
 use serde::{Deserialize, Serialize};

@@ -162,7 +162,8 @@ mod tests {
     /// Returns the costs on a node with this actor and three light ones. The handlers of another node take 20 ms.
     fn costs_with(hot: Work, light_seconds: f64) -> Vec<f64> {
         let light = work(5.0, 0.0, light_seconds);
-        let own = LoadReport { actors: vec![hot, light.clone(), light.clone(), light], ..LoadReport::default() };
+        let own =
+            LoadReport { actors: vec![hot, light.clone(), light.clone(), light], ..LoadReport::default() };
         let other = LoadReport { actors: vec![work(5.0, 0.0, 0.02); 12], ..LoadReport::default() };
         of(&[&own, &other]).remove(0).actors
     }

@@ -17,13 +17,13 @@
 pub mod commands;
 pub mod declaration;
 pub mod ending;
-pub mod permanently_failed;
 pub mod handover;
 pub mod instance_log;
 pub mod job_run;
 pub mod jobs;
 pub mod needs;
 pub mod pace;
+pub mod permanently_failed;
 pub mod placement;
 pub mod placement_registry;
 pub mod planner;

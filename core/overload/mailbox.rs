@@ -142,7 +142,13 @@ impl Admission {
     }
 
     /// The turn that began at `begun_at` is over. `is_refused` is true if a later queue has shed the call.
-    pub fn handle_ended(&mut self, now: MonotonicTime, call: Call, begun_at: MonotonicTime, is_refused: bool) {
+    pub fn handle_ended(
+        &mut self,
+        now: MonotonicTime,
+        call: Call,
+        begun_at: MonotonicTime,
+        is_refused: bool,
+    ) {
         self.running_until = now;
         let method = self.method(call.method);
 

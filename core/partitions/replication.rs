@@ -32,14 +32,15 @@ pub mod wire;
 
 use std::time::Duration;
 
-pub use log::{Body, ReplicatedEntry, Payload};
-pub use primary::{AppendError, Awaited, BacklogProgress, Action, Phase, Primary, StateSnapshotRejected};
+pub use log::{Body, Payload, ReplicatedEntry};
+pub use primary::{Action, AppendError, Awaited, BacklogProgress, Phase, Primary, StateSnapshotRejected};
 pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedReplica, WriteNumber};
 
 pub use super::identity::LogPosition;
 use crate::cluster::placement::snapshot::Mode;
 pub use crate::cluster::replication::replica_set::{
-    Change, CopyReport, CopyState, LossNotAccepted, Record, ReplicaId, PrimaryReport, SealProgress, PartitionState,
+    Change, CopyReport, CopyState, LossNotAccepted, PartitionState, PrimaryReport, Record, ReplicaId,
+    SealProgress,
 };
 
 /// Settings of a partition's replication.

@@ -481,10 +481,15 @@ mod tests {
             };
             assert_eq!(reason.code(), code);
         }
-        let all = [RequestOutcome::Answered, RequestOutcome::Expired].into_iter().chain(Reason::all().map(RequestOutcome::Rejected));
+        let all = [RequestOutcome::Answered, RequestOutcome::Expired]
+            .into_iter()
+            .chain(Reason::all().map(RequestOutcome::Rejected));
         assert!(all.map(RequestOutcome::index).eq(0..RequestOutcome::COUNT), "each has a place of its own");
         assert_eq!(RequestOutcome::of(&Ok(Bytes::new())), RequestOutcome::Answered);
-        assert_eq!(RequestOutcome::of(&Err(CallError::Timeout { maybe_applied: true })), RequestOutcome::Expired);
+        assert_eq!(
+            RequestOutcome::of(&Err(CallError::Timeout { maybe_applied: true })),
+            RequestOutcome::Expired
+        );
     }
 
     #[test]

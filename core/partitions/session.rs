@@ -21,7 +21,7 @@ use crate::cluster::backup::restore;
 use crate::cluster::replication::capacity::{KEYS_MAX, REPLIES_LEN_MAX};
 use crate::ids::{ConfigVersion, Generation};
 use crate::mark;
-use crate::partitions::entry::{LogEntry, Expiry};
+use crate::partitions::entry::{Expiry, LogEntry};
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
@@ -273,7 +273,9 @@ impl Sessions {
         match entry {
             LogEntry::OpenSession { nonce } => self.open(SessionId(position), *nonce),
             LogEntry::Expire(expiry) => self.expire(expiry),
-            LogEntry::Step { identity, .. } => self.record_result(position, identity, RecordedResult::InDoubt),
+            LogEntry::Step { identity, .. } => {
+                self.record_result(position, identity, RecordedResult::InDoubt)
+            }
             LogEntry::Completed { identity, reply, .. } => {
                 self.record_result(
                     position,

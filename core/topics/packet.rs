@@ -208,7 +208,15 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<PacketEntry>, Packe
             let retained = is(RETAINED);
             let wants_count = is(WANTS_COUNT);
             let repeated = is(REPEATED);
-            PacketEntry::Message(MessageEntry { bytes, topic_len, retained, wants_count, repeated, series, number })
+            PacketEntry::Message(MessageEntry {
+                bytes,
+                topic_len,
+                retained,
+                wants_count,
+                repeated,
+                series,
+                number,
+            })
         }
         POSITION => {
             let retains = flags(batch)? != 0;
@@ -299,7 +307,10 @@ mod tests {
         let mut batch = batch.freeze();
         assert_eq!(read_header(&mut batch), Ok((7, 9)));
         let entries = all(batch.clone()).unwrap();
-        assert_eq!(entries[0], PacketEntry::Subscribers { topic: "prices".into(), subscription: 3, count: 2 });
+        assert_eq!(
+            entries[0],
+            PacketEntry::Subscribers { topic: "prices".into(), subscription: 3, count: 2 }
+        );
         assert_eq!(entries[1], PacketEntry::Member { group, actor: 5, value: Some(Bytes::new()) });
         let PacketEntry::Message(message) = &entries[2] else { panic!("{entries:?}") };
         assert_eq!((message.topic(), &message.body()[..]), (Some("prices"), &b"tea"[..]));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::announcing::Announced;
-use super::packet::{self, BatchReply, PacketEntry, MessageEntry};
+use super::packet::{self, BatchReply, MessageEntry, PacketEntry};
 use super::queue::{Batch, BatchId, MessageQueue, Rejection};
 use super::{
     Action, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,

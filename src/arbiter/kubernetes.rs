@@ -323,8 +323,10 @@ impl Client {
         } else if let Some(header) = response.headers().get(RETRY_AFTER)
             && let Some(wait) = parse_retry_after(header.to_str().unwrap_or_default(), SystemTime::now())
         {
-            let reason =
-                format!("{}; the node waits for its Retry-After", self.describe_rejection(name, status, &body));
+            let reason = format!(
+                "{}; the node waits for its Retry-After",
+                self.describe_rejection(name, status, &body)
+            );
             *self.pause.lock() = Some(Pause { until: Instant::now() + wait, reason });
         }
         Ok((status, body))

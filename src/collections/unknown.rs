@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::encoding::{self, Container, PlaceOutcome, Place, Rewrite, keep_unknown_in};
+use tumen_core::encoding::{self, Container, Place, PlaceOutcome, Rewrite, keep_unknown_in};
 use tumen_core::table::{CollectionId, Row};
 
 use super::items::{ItemTooLong, checked_row};

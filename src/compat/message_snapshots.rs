@@ -10,7 +10,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tumen_actors::clock::random_u64;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::entities::messages::requests::{BACKLOG, Backlog, CUT, MessageSnapshotPage, MessageSnapshotStep, DROP_ALL, Held};
+use tumen_core::entities::messages::requests::{
+    BACKLOG, Backlog, CUT, DROP_ALL, Held, MessageSnapshotPage, MessageSnapshotStep,
+};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, PartitionId};
 
@@ -81,7 +83,9 @@ impl MessageSnapshots {
             }
         };
         self.step_in(cut, partitions, copy).await?;
-        self.step_in(cut, partitions, |at| MessageSnapshotStep::Release { token: held[at].token }).await.map(drop)
+        self.step_in(cut, partitions, |at| MessageSnapshotStep::Release { token: held[at].token })
+            .await
+            .map(drop)
     }
 
     /// Keeps the copies of a consistent snapshot for five more minutes.
@@ -96,10 +100,16 @@ impl MessageSnapshots {
 
     /// As [`Backups::read_parts`](crate::node::backup::worker_state::Backups::read_parts), for the entities and
     /// messages of a consistent snapshot.
-    pub(crate) async fn read_consistent_snapshot(&self, cut: u64, partition: PartitionId, after: &[u8]) -> Result<Parts> {
+    pub(crate) async fn read_consistent_snapshot(
+        &self,
+        cut: u64,
+        partition: PartitionId,
+        after: &[u8],
+    ) -> Result<Parts> {
         let from = after.try_into().map_or(0, u64::from_le_bytes);
         let reply = self.step(cut, partition, MessageSnapshotStep::Read { from }).await?;
-        let MessageSnapshotPage { parts, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
+        let MessageSnapshotPage { parts, more } =
+            decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
         let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
         entity_parts(parts, next)
     }

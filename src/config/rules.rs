@@ -440,7 +440,8 @@ impl Validator {
         if let Some(reason) = log_filter::mistake(&config.log_filter) {
             // Other programs read the same variable by their own rules, and this one may not use the filter at all.
             if self.spelling("log_filter", "log_filter") != "RUST_LOG" {
-                return self.add_problem("log_filter", format!("{subject} is not a valid log filter: {reason}"));
+                return self
+                    .add_problem("log_filter", format!("{subject} is not a valid log filter: {reason}"));
             }
             self.notes.push(format!("{subject} is ignored, and the default filter applies: {reason}"));
             setting("log_filter").default.unwrap_or_default().clone_into(&mut config.log_filter);

@@ -62,7 +62,8 @@ impl<E: Entity> EntityContext<E> {
 }
 
 fn is_gone(node: &Node) -> bool {
-    caller::current().is_some_and(|caller| node.runtime().lease_guard().actor_tracker().callers().is_gone(caller))
+    caller::current()
+        .is_some_and(|caller| node.runtime().lease_guard().actor_tracker().callers().is_gone(caller))
 }
 
 fn gone(node: &Node) -> BoxFuture<'static, ()> {

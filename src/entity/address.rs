@@ -181,7 +181,8 @@ impl EntityAddress {
 pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()> {
     match reply {
         Err(err)
-            if condition == Condition::IfExists && RejectReason::of(err) == Some(RejectReason::UnreadableMessage) =>
+            if condition == Condition::IfExists
+                && RejectReason::of(err) == Some(RejectReason::UnreadableMessage) =>
         {
             Err(Error::refused(format!(
                 "a call that must not create its entity needs a primary with tumen 0.1.7 or later that can read the message; \

@@ -207,7 +207,11 @@ impl<P: Effect> EffectType for TypedEffect<P> {
         })
     }
 
-    fn give_up(&self, message: DurableMessage<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError> {
+    fn give_up(
+        &self,
+        message: DurableMessage<'_>,
+        error: &EffectError,
+    ) -> Result<Option<Bytes>, EffectError> {
         // `finish` rejects a result that is too long, and the entity would then never learn of the failure.
         let shortened = |reason: &str| reason[..reason.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
         let outcome = match error {
@@ -250,14 +254,19 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
         Ok(_) => format!("it has more than {MESSAGE_LEN_MAX} bytes"),
         Err(reason) => reason.to_string(),
     };
-    Err(EffectError::Fatal(format!("the effect {} has run, but its result cannot be stored: {reason}", P::NAME)))
+    Err(EffectError::Fatal(format!(
+        "the effect {} has run, but its result cannot be stored: {reason}",
+        P::NAME
+    )))
 }
 
 fn classify(error: Error, info: &AttemptInfo) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
         CallError::Rejected(reason) if is_rejection => EffectError::Rejected(failure::spell(&reason)),
-        CallError::Rejected(reason) if reason.refusal() == Some(RejectReason::Invalid) => EffectError::Fatal(reason.text),
+        CallError::Rejected(reason) if reason.refusal() == Some(RejectReason::Invalid) => {
+            EffectError::Fatal(reason.text)
+        }
         CallError::Rejected(reason) | CallError::WorkerFailed(reason) => {
             *info.details.lock() = reason.details;
             EffectError::Failed(reason.text)

@@ -116,9 +116,10 @@ impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
         let Self { cx, name, delay, repeats } = self;
         let not_set = |reason: String| format!("the schedule {name:?} was not set: {reason}");
 
-        Kind::new(name).map_err(|reason| Error::invalid(not_set(format!("its name is invalid: {reason}"))))?;
-        let body =
-            encode_named(&message).map_err(|reason| Error::invalid(not_set(format!("its message {reason}"))))?;
+        Kind::new(name)
+            .map_err(|reason| Error::invalid(not_set(format!("its name is invalid: {reason}"))))?;
+        let body = encode_named(&message)
+            .map_err(|reason| Error::invalid(not_set(format!("its message {reason}"))))?;
         let stored = format!("{PREFIX}{name}/{}/{}", BASE64URL_NOPAD.encode(&body), M::name());
         if stored.len() > STORED_LEN_MAX {
             return Err(Error::invalid(not_set(

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 use tumen_actors::table::Table;
-use tumen_core::encoding::{self, Container, Encoding, PlaceOutcome, Place, Rewrite, rewrite};
+use tumen_core::encoding::{self, Container, Encoding, Place, PlaceOutcome, Rewrite, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::handlers::origin::holds_origins;
 use tumen_core::entities::watches::events::holds_events;

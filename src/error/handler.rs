@@ -235,7 +235,11 @@ impl Error {
             _ => return RejectReason::Other,
         };
         // These three can be stored only with the runtime's own texts.
-        if compat::failure::read(text).refusal() == Some(rejection) { rejection } else { RejectReason::Unavailable }
+        if compat::failure::read(text).refusal() == Some(rejection) {
+            rejection
+        } else {
+            RejectReason::Unavailable
+        }
     }
 }
 

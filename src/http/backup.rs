@@ -191,7 +191,10 @@ pub(super) async fn take_consistent_snapshot(
     Ok(Json(BackupCut { cut, is_one_moment }))
 }
 
-pub(super) async fn keep_consistent_snapshot(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+pub(super) async fn keep_consistent_snapshot(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<StatusCode, ErrorResponse> {
     let cut = cut_id(&segment(&uri, 2)?)?;
     if app.node.cuts().are_possible() {
         app.node.cuts().keep(cut).await;
@@ -201,7 +204,10 @@ pub(super) async fn keep_consistent_snapshot(State(app): State<AppState>, uri: U
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn end_consistent_snapshot(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+pub(super) async fn end_consistent_snapshot(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<StatusCode, ErrorResponse> {
     let cut = cut_id(&segment(&uri, 2)?)?;
     if app.node.cuts().are_possible() {
         app.node.cuts().end(cut).await;

@@ -175,7 +175,10 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/backup/rows", get(set_aside::streams::snapshot))
         .route("/backup/rows/{partition}", get(set_aside::streams::rows))
         .route("/backup/cuts", post(backup::take_consistent_snapshot))
-        .route("/backup/cuts/{id}", put(backup::keep_consistent_snapshot).merge(delete(backup::end_consistent_snapshot)))
+        .route(
+            "/backup/cuts/{id}",
+            put(backup::keep_consistent_snapshot).merge(delete(backup::end_consistent_snapshot)),
+        )
         .route("/backup/entity", post(backup::one_entity::restore_entity))
         .route("/backup/messages", delete(backup::drop_messages))
         .route(

@@ -81,8 +81,10 @@ impl Directives {
                 };
                 let moved = format!("{present}{rest}");
                 // A directive that names only the present path takes precedence over one that is derived.
-                let is_named =
-                    self.0.iter().any(|it| moved.starts_with(&it.target) && !previous.starts_with(&it.target));
+                let is_named = self
+                    .0
+                    .iter()
+                    .any(|it| moved.starts_with(&it.target) && !previous.starts_with(&it.target));
                 if !is_named && !moved.starts_with(target) {
                     all.put(Directive { text: text.replacen(target, &moved, 1), target: moved });
                 }

@@ -56,7 +56,9 @@ impl Node {
         } else {
             return Ok(ChildBalance { moved: outcome.moved, ..self.balance_of_children() });
         };
-        Err(Error::failed(format!("{reason}, so no further ones move; earlier moves stay; see `tumen doctor`")))
+        Err(Error::failed(format!(
+            "{reason}, so no further ones move; earlier moves stay; see `tumen doctor`"
+        )))
     }
 }
 

@@ -80,7 +80,9 @@ impl Child for Echo {
     type Args = String;
 
     async fn start(args: String, cx: &mut ChildContext<Self>) -> Result<Self> {
-        let count = cx.handed().and_then(|handover_state| Some(u64::from_le_bytes(handover_state.as_ref().try_into().ok()?)));
+        let count = cx
+            .handed()
+            .and_then(|handover_state| Some(u64::from_le_bytes(handover_state.as_ref().try_into().ok()?)));
         Ok(Self { args, count: count.unwrap_or(0) })
     }
 

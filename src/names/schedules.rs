@@ -25,7 +25,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::names::children::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
 
-use self::driver::{Board, Driver, Offer, ScheduledRunOutcome, SCHEDULES_MAX, stored_names, stored_times};
+use self::driver::{Board, Driver, Offer, SCHEDULES_MAX, ScheduledRunOutcome, stored_names, stored_times};
 pub use self::times::{Schedule, ScheduledRun};
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};

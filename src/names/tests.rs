@@ -163,7 +163,10 @@ async fn a_start_may_reject_or_fail() {
     }
     let unreadable = ChildStartInfo { args: Bytes::from_static(b"\x01"), ..child_info(&"", b"") };
     let reason = start_child::<Fickle>(|c| c, unreadable).await.err();
-    assert!(matches!(&reason, Some(FactoryError::Failed(reason)) if reason.contains("arguments")), "{reason:?}");
+    assert!(
+        matches!(&reason, Some(FactoryError::Failed(reason)) if reason.contains("arguments")),
+        "{reason:?}"
+    );
 }
 
 #[derive(Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{HandlerKind, ActorName, Role};
+use tumen_core::supervision::{ActorName, HandlerKind, Role};
 
 use crate::message::Message;
 

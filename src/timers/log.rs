@@ -96,7 +96,9 @@ impl ScheduleLog {
             Some(Remark::Changed(rule)) if was_stored_plain => {
                 ("stored schedule runs on other days than before tumen 0.1.8", *rule)
             }
-            Some(Remark::Doubtful(reason)) => ("schedule has two readings, Sunday counts as 0", reason.as_str()),
+            Some(Remark::Doubtful(reason)) => {
+                ("schedule has two readings, Sunday counts as 0", reason.as_str())
+            }
             Some(Remark::Refused(reason)) => {
                 ("stored schedule keeps its times, but a new one like it is refused", reason.as_str())
             }

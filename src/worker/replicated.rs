@@ -264,8 +264,10 @@ impl<W: Replicated> Context<W> {
         }
         let mut completed = None;
         if !self.unknown.is_empty() && encoding == Encoding::Named {
-            bytes =
-                self.unknown.complete(worker, bytes).map_err(|reason| refused(&format!("is refused: {reason}")))?;
+            bytes = self
+                .unknown
+                .complete(worker, bytes)
+                .map_err(|reason| refused(&format!("is refused: {reason}")))?;
             completed = Some(bytes.clone());
         }
         let committed = changes.commit_in(encoding, bytes, || {
@@ -296,7 +298,12 @@ impl<W: Replicated> Context<W> {
 
     /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have capacity for
     /// them.
-    pub(crate) fn prepare_value(&self, previous: Option<&Row>, row: Row, mut capacity: usize) -> Result<Changes> {
+    pub(crate) fn prepare_value(
+        &self,
+        previous: Option<&Row>,
+        row: Row,
+        mut capacity: usize,
+    ) -> Result<Changes> {
         let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut capacity);
         transaction.replace_value(previous, row)?;
         if transaction.needs_room() {

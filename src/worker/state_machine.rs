@@ -23,7 +23,8 @@ use tumen_core::table::Part;
 
 use super::context::Context;
 use super::handlers::{
-    RespondToQuery, PreparedKind, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start, prepare_kind,
+    PreparedKind, RespondToQuery, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start,
+    prepare_kind,
 };
 use super::kv::values::Values;
 use super::merge::MergeFunction;

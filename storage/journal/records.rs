@@ -18,11 +18,11 @@ use std::ops::{Range, RangeInclusive};
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use tumen_base::codec;
-use tumen_core::ids::{ClusterId, Epoch, GroupId, StoreId, PartitionId};
+use tumen_core::ids::{ClusterId, Epoch, GroupId, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, DiskWrite, ReplicatedEntry, ReplicaId, SavedReplica, WriteNumber,
+    AckPolicy, Body, DiskWrite, ReplicaId, ReplicatedEntry, SavedReplica, WriteNumber,
 };
 use tumen_core::table::ranges::successor;
 use tumen_core::wire::PutNumber;
@@ -606,7 +606,8 @@ pub fn read_state(store: &Store, partition: PartitionId, state: StateRecord) -> 
 pub fn states(store: &Store, partition: PartitionId) -> Result<Vec<StateRecord>, StoreError> {
     let mut states = Vec::new();
     for number in stale_states(store, partition, None)? {
-        let chunks = store.scan_damaged(Keyspace::ReplicaStates, state_keys(partition, number), usize::MAX)?;
+        let chunks =
+            store.scan_damaged(Keyspace::ReplicaStates, state_keys(partition, number), usize::MAX)?;
         let len: Option<u64> = chunks.iter().map(|(_, chunk)| Some(chunk.as_ref()?.len() as u64)).sum();
         states.extend(len.map(|len| StateRecord { number, len }));
     }

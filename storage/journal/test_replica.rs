@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_core::MonotonicTime;
-use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, NodeName, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, Config, ReplicatedEntry, ReplicaId, ReplicaLog, WriteNumber,
+    AckPolicy, Body, Config, ReplicaId, ReplicaLog, ReplicatedEntry, WriteNumber,
 };
 
 use super::Journaled;
@@ -36,7 +36,9 @@ impl TestReplica {
             store_id,
             in_sync_store_id: Some(store_id),
             prev: LogPosition::ZERO,
-            entries: [ReplicatedEntry { epoch, body: Body::Data(Bytes::from(vec![7; 9])) }].into_iter().collect(),
+            entries: [ReplicatedEntry { epoch, body: Body::Data(Bytes::from(vec![7; 9])) }]
+                .into_iter()
+                .collect(),
             commit_index: 0,
         };
         log.handle_request(MonotonicTime::ZERO, &Config::default(), append);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tumen_base::{codec, platform, private_files};
 use tumen_core::ids::{Boot, StoreId};
 
-use super::{Batch, NodeRecord, Keyspace, record};
+use super::{Batch, Keyspace, NodeRecord, record};
 
 const LOG_TARGET: &str = "tumen_actors::store::commit_mark";
 

@@ -29,11 +29,11 @@ use tumen_base::private_files;
 use tumen_base::task;
 use tumen_core::ids::Boot;
 
-use super::write_counters::WriteCounters;
 use super::commit_mark::MarkWriter;
 use super::error::{StoreError, io_error};
 use super::file_creation::{self, Unfinished};
-use super::record::{self, Batch, Change, ScannedRecord, Keyspace};
+use super::record::{self, Batch, Change, Keyspace, ScannedRecord};
+use super::write_counters::WriteCounters;
 use super::{DataDir, FailedSync, NodeRecord, REPLICAS_FILE_NAME, rollback};
 
 const LOG_TARGET: &str = "tumen_actors::store::disk";

@@ -9,7 +9,7 @@ use tumen_base::{codec, private_files};
 use tumen_core::ids::NodeName;
 
 use super::disk::{self, CommitMode};
-use super::{Batch, NODE_KEY, NodeRecord, Pages, Keyspace, TABLE_FILES_FORMAT, read_node};
+use super::{Batch, Keyspace, NODE_KEY, NodeRecord, Pages, TABLE_FILES_FORMAT, read_node};
 
 /// Number of bytes from which a batch is written.
 const BATCH_LEN: usize = 8 << 20;

@@ -10,16 +10,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{ReadableDatabase, ReadableTable, TableError};
 use tumen_base::codec;
-use tumen_core::ids::{Boot, StoreId, NodeName};
+use tumen_core::ids::{Boot, NodeName, StoreId};
 
 use super::preview::Preview;
 use super::{
-    Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, NODE_KEY, NodeRecord, Pages, PreviousExit, Keyspace,
+    Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, Keyspace, NODE_KEY, NodeRecord, Pages, PreviousExit,
     Store, TABLE_FILES_FORMAT, disk, record, rollback,
 };
 
-const SPACES: [Keyspace; 6] =
-    [Keyspace::Node, Keyspace::Raft, Keyspace::RaftLog, Keyspace::Replicas, Keyspace::ReplicaLogs, Keyspace::ReplicaStates];
+const SPACES: [Keyspace; 6] = [
+    Keyspace::Node,
+    Keyspace::Raft,
+    Keyspace::RaftLog,
+    Keyspace::Replicas,
+    Keyspace::ReplicaLogs,
+    Keyspace::ReplicaStates,
+];
 
 /// The values of each key. A damaged file can have several, and nothing shows which one is the newest.
 type Records = BTreeMap<(Keyspace, Vec<u8>), Vec<Bytes>>;

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use tumen_base::clock::{self, Clock};
-use tumen_core::ids::{StoreId, NodeName};
+use tumen_core::ids::{NodeName, StoreId};
 use tumen_core::table::ranges::successor;
 
 use super::disk::{CommitMode, Disk};
 use super::memory::Memory;
 use super::{
-    Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, KEY_MAX, NODE_KEY, NodeRecord, PreviousExit, Keyspace,
-    Store, StoreError, commit_mark, node_batch, put_journal_position, read_node,
+    Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, KEY_MAX, Keyspace, NODE_KEY, NodeRecord,
+    PreviousExit, Store, StoreError, commit_mark, node_batch, put_journal_position, read_node,
 };
 
 impl Store {
@@ -60,7 +60,8 @@ impl Store {
     /// Moves a new store in memory to the simulated disk of the store that it replaces, if that has one.
     #[must_use]
     pub fn in_place_of(mut self, previous: &Self) -> Self {
-        if let (Some(disk), Some(inner)) = (&previous.inner.simulated, std::sync::Arc::get_mut(&mut self.inner))
+        if let (Some(disk), Some(inner)) =
+            (&previous.inner.simulated, std::sync::Arc::get_mut(&mut self.inner))
             && let Backing::Memory(memory) = &inner.backing
             && memory.write(node_batch(&inner.node)).is_ok()
         {

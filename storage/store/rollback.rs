@@ -20,7 +20,7 @@ use tumen_base::codec;
 use super::commit_mark::{self, CommitMark};
 use super::error::{StoreError, io_error};
 use super::preview::Preview;
-use super::{NODE_KEY, NodeRecord, Keyspace, disk, record};
+use super::{Keyspace, NODE_KEY, NodeRecord, disk, record};
 
 /// Describes a file that is rolled back.
 pub(super) const REASON: &str = "its last write is missing, incomplete or was changed";

@@ -162,8 +162,9 @@ impl SimulatedDisk {
 
     /// Opens a store with the records that an earlier boot left under this name.
     pub(super) fn open_store(&self, name: &'static str) -> Arc<Memory> {
-        let store =
-            Arc::new(self.state.lock().stores.get(name).map(|previous| previous.reopen()).unwrap_or_default());
+        let store = Arc::new(
+            self.state.lock().stores.get(name).map(|previous| previous.reopen()).unwrap_or_default(),
+        );
         self.replace_store(name, &store);
         store
     }

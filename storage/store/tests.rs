@@ -387,7 +387,10 @@ async fn a_changed_page_is_an_error_before_and_after_the_file_is_opened_and_spar
         let mut changed = bytes.clone();
         changed[at] ^= 0x40;
         std::fs::write(&path, changed).unwrap();
-        assert!(Pages::scan(&path, &[Keyspace::RaftLog]).unwrap().keys(Keyspace::RaftLog).count() > 85, "at {at}");
+        assert!(
+            Pages::scan(&path, &[Keyspace::RaftLog]).unwrap().keys(Keyspace::RaftLog).count() > 85,
+            "at {at}"
+        );
         match open(dir.path()) {
             Ok(store) => assert_eq!(all(&store), records, "at {at}"),
             Err(StoreError::Damaged { .. }) => refused += 1,

@@ -23,9 +23,9 @@ use super::cell::{self, Cell, Key};
 use super::error::{Result, TableError};
 use super::files::TableFiles;
 use super::kind_lens::INDEXES;
+use super::row_set::AnyRow;
 use super::rows::Frozen;
 use super::run::Run;
-use super::row_set::AnyRow;
 use super::stored::{self, Stored, Totals};
 use super::{Contents, Table};
 use crate::store::TableWork;
@@ -175,11 +175,11 @@ impl<'a> Checkpoint<'a> {
 
     fn add_entity(&mut self, record: &EntityRecord) -> Result<()> {
         let cache = &self.below.files.cache;
-        let previous = match self.cache_number.and_then(|table| cache.get::<EntityRecord>(table, record.key()))
-        {
-            Some(cached) => (!cached.is_deletion()).then_some(cached),
-            None => self.unless_damaged(self.below.entity(record.key()))?,
-        };
+        let previous =
+            match self.cache_number.and_then(|table| cache.get::<EntityRecord>(table, record.key())) {
+                Some(cached) => (!cached.is_deletion()).then_some(cached),
+                None => self.unless_damaged(self.below.entity(record.key()))?,
+            };
         let kind = record.kind_and_key().0;
         let removed = previous.as_ref().map_or(0, AnyRow::stored_len) as u64;
         let added = if record.is_deletion() { 0 } else { record.stored_len() as u64 };
@@ -203,7 +203,9 @@ impl<'a> Checkpoint<'a> {
         for id in previous.iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)) {
             self.size_of(id)?.kind.clear();
         }
-        for id in record.collections().filter(|id| !previous.as_ref().is_some_and(|previous| previous.owns(*id))) {
+        for id in
+            record.collections().filter(|id| !previous.as_ref().is_some_and(|previous| previous.owns(*id)))
+        {
             kind.clone_into(&mut self.size_of(id)?.kind);
         }
         Ok(())

@@ -24,8 +24,8 @@ use super::collections::is_resident;
 use super::error::{Result, TableError};
 use super::file::{File, Outlook};
 use super::readable::Readable;
-use super::run::Run;
 use super::row_set::AnyRow;
+use super::run::Run;
 use super::stored::{self, Stored};
 
 /// Number of times that a page is looked up, if checkpoints and merges complete during the lookup.

@@ -7,8 +7,8 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, Part, Row, Write};
 
 use super::reminders::ReminderIndex;
-use super::rows::{Rows, key_time_in};
 use super::row_set::AnyRow;
+use super::rows::{Rows, key_time_in};
 
 /// Number of writes for which an idle overlay keeps its memory. Every primary has an overlay, and each would keep the memory of
 /// its largest burst.
@@ -58,7 +58,10 @@ impl Overlay {
     pub(super) fn push(&mut self, position: LogPosition, write: Write) {
         match &write {
             Write::Entity(record) => {
-                self.entities.replace(record.clone()).iter().for_each(|previous| self.reminders.remove(previous));
+                self.entities
+                    .replace(record.clone())
+                    .iter()
+                    .for_each(|previous| self.reminders.remove(previous));
                 self.reminders.insert(record);
             }
             Write::Item(id, item) => {

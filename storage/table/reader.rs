@@ -18,8 +18,8 @@ use super::collections::is_resident;
 use super::layer::{self, Layers};
 use super::overlay::Overlay;
 use super::reminders::{ByTime, ReminderIndex};
-use super::rows::Rows;
 use super::row_set::{AnyRow, RowSet};
+use super::rows::Rows;
 use super::stored::Stored;
 use super::{Bounds, Contents, TABLE_LEN_MAX};
 
@@ -145,7 +145,9 @@ impl<'a> Reader<'a> {
     /// Returns whether a scan of a collection has to read files.
     pub fn has_items_in_files(&self, id: CollectionId) -> bool {
         let is_empty_location = |stored: &Stored| {
-            super::is_message_location(id) && !stored.totals.trays.contains_key(&id.0) && !stored.totals.is_inexact()
+            super::is_message_location(id)
+                && !stored.totals.trays.contains_key(&id.0)
+                && !stored.totals.is_inexact()
         };
         self.stored().is_some_and(|stored| !is_resident(id) && !is_empty_location(stored))
             && !self.item_layers(id).any(|layer| layer.is_cleared())

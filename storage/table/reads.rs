@@ -15,9 +15,9 @@ use super::buffer::Buffer;
 use super::checkpoint::times_of;
 use super::error::{Result, TableError};
 use super::reader::{Keyed, Lookup, Reader};
+use super::row_set::AnyRow;
 use super::rows::Rows;
 use super::scan::{Entities, Scan, Values};
-use super::row_set::AnyRow;
 use super::stored::Stored;
 use super::{Bounds, Contents, Table, cell};
 

@@ -11,8 +11,8 @@ use tumen_core::table::{History, Part, Row, Write, put_sized, take_sized};
 use super::Lens;
 use super::buffer::Buffer;
 use super::collections::{self, Collections, is_resident};
-use super::scan::DeadRanges;
 use super::row_set::RowSet;
+use super::scan::DeadRanges;
 use super::stored::Stored;
 
 /// The committed rows of a replica. A clone shares each part until that changes.
@@ -136,7 +136,10 @@ impl Rows {
         let buffered =
             self.buffers().flat_map(|it| &it.kind_lens.lens).map(|(kind, len)| (kind.clone(), *len));
         in_files.chain(buffered).for_each(|(kind, len)| *lens.entry(kind).or_default() += len);
-        let messages: usize = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| self.location_size(location).1).iter().sum();
+        let messages: usize = [MessageLocation::DELAYED, MessageLocation::DEAD]
+            .map(|location| self.location_size(location).1)
+            .iter()
+            .sum();
         let built_in = [
             ("kv", self.stored_len(Part::Values)),
             ("tumen.messages", messages + self.resident.items_len),

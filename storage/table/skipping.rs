@@ -8,8 +8,8 @@ use tumen_core::table::{CollectionId, KeyRange, Row};
 use super::Table;
 use super::cell::Key;
 use super::error::{Result, TableError};
-use super::scan::{Entities, Keyspace, Scan, Values};
 use super::row_set::AnyRow;
+use super::scan::{Entities, Keyspace, Scan, Values};
 
 /// An item of a scan that skips lost rows.
 #[derive(Debug)]

@@ -122,7 +122,10 @@ async fn timers_stop_with_the_lease_and_their_changes_are_replicated() {
     assert!(cluster.any_node().call("a", Count).await.unwrap() >= 3);
     assert_eq!(cluster.any_node().entities::<Ticker>().get("a").await.unwrap().unwrap().0, 4);
     let later = ticks("worker", 3).await;
-    assert!(later.len() >= 2 && later.iter().all(|(node, _)| *node != format!("node-{previous}")), "{later:?}");
+    assert!(
+        later.len() >= 2 && later.iter().all(|(node, _)| *node != format!("node-{previous}")),
+        "{later:?}"
+    );
     send("cancel").await;
     assert_eq!(ticks("entity", 2).await, []);
 }

@@ -231,7 +231,10 @@ fn a_partition_that_one_version_cannot_read_is_served_by_others() {
         let reason = shops.wait_until("it says what it cannot read", at, "ready", |answer| {
             answer.contains("cannot be read")
         });
-        assert!(reason.contains("shop: ") && reason.contains("count") && reason.contains("new-versions.md"), "{reason}");
+        assert!(
+            reason.contains("shop: ") && reason.contains("count") && reason.contains("new-versions.md"),
+            "{reason}"
+        );
         let doctor = Command::new(env!("CARGO_BIN_EXE_tumen"))
             .args(["doctor", "--http", &shops.places[at].http.to_string()])
             .output()

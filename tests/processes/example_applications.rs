@@ -332,7 +332,9 @@ fn ractor_actors_keep_their_names_and_their_process_group_spans_the_nodes() {
     let answer = client.http.post(&client.nodes[0], "/children/room/red/say", &json!("/crash")).unwrap();
     assert!(answer.text().contains("as requested"), "{}", answer.text());
     say("red", "again");
-    wait_until("the room has restarted", PATIENCE, || check(holder("red")? != previous, || previous.to_string()));
+    wait_until("the room has restarted", PATIENCE, || {
+        check(holder("red")? != previous, || previous.to_string())
+    });
     wait_until("two rooms run on different nodes", PATIENCE, || {
         if holder("red")?["node"] != holder("green")?["node"] {
             return Ok(());

@@ -23,7 +23,9 @@ async fn full_queues_reject_immediately_and_recover() {
         let result = account(&cluster, key)
             .call_with(Add(1, then), CallOptions { idempotency_key, ..CallOptions::default() })
             .await;
-        result.err().map(|reason| assert!(reason.code() == "overloaded" && begun.elapsed() < SECOND, "{reason}"))
+        result
+            .err()
+            .map(|reason| assert!(reason.code() == "overloaded" && begun.elapsed() < SECOND, "{reason}"))
     };
     let one_key =
         (0..4200).map(|nth| ("hot".to_owned(), nth, if nth == 0 { SECOND } else { Duration::ZERO }));

@@ -16,8 +16,8 @@ use super::round_trips::GROWTH_MAX;
 use super::shared::{ConsensusMsg, ConsensusParts, electorate};
 use super::status::Ack;
 use super::types::{Raft, Vote};
-use crate::task;
 use crate::maintenance_timer;
+use crate::task;
 
 /// A task that is aborted when this handle is dropped.
 #[derive(Debug)]
@@ -91,9 +91,12 @@ pub(super) async fn confirm_leadership(shared: Arc<ConsensusParts>, raft: Arc<Ra
         }
         while confirming.try_join_next().is_some() {}
         confirming.spawn(confirm_once(Arc::clone(&shared), Arc::clone(&raft)).boxed());
-        let next_at = maintenance_timer::now() + shared.settings.ack_every.min(shared.settings.heartbeat * 3 / 2);
+        let next_at =
+            maintenance_timer::now() + shared.settings.ack_every.min(shared.settings.heartbeat * 3 / 2);
         match maintenance_timer::timeout_at(next_at, confirming.join_next()).await {
-            Some(Some(Ok(true))) => { let _ = maintenance_timer::timeout_at(next_at, shared.ack_wanted.notified()).await; }
+            Some(Some(Ok(true))) => {
+                let _ = maintenance_timer::timeout_at(next_at, shared.ack_wanted.notified()).await;
+            }
             Some(_) => maintenance_timer::sleep(shared.settings.heartbeat / 2).await,
             // If round trips are slow, the requests overlap, so that the newest acknowledgement is as recent as
             // possible.

@@ -8,11 +8,11 @@ use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use ractor::ActorRef;
 use tokio::sync::{broadcast, oneshot};
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::consensus::control::{Command, BootstrapRecord, CommandOutcome};
+use tumen_core::cluster::consensus::control::{BootstrapRecord, Command, CommandOutcome};
 use tumen_core::cluster::consensus::slow_disks::Allowance;
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{ClusterId, StoreId, NodeName, Term};
+use tumen_core::ids::{ClusterId, NodeName, StoreId, Term};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 
@@ -112,7 +112,11 @@ impl Handle {
     }
 
     /// Requests a node's store id from that node.
-    pub async fn store_id_of(&self, node: &NodeName, deadline: MonotonicTime) -> Result<StoreId, VoterNotReady> {
+    pub async fn store_id_of(
+        &self,
+        node: &NodeName,
+        deadline: MonotonicTime,
+    ) -> Result<StoreId, VoterNotReady> {
         if node == self.shared.store.node() {
             return Ok(self.store_id());
         }
@@ -180,7 +184,11 @@ impl Handle {
     ///
     /// If no majority has acknowledged this leader recently, the leader first requests an acknowledgement. A command
     /// that can't be committed is therefore never appended, and the caller knows that nothing changed.
-    pub async fn commit(&self, command: Command, deadline: MonotonicTime) -> Result<CommandOutcome, CommitError> {
+    pub async fn commit(
+        &self,
+        command: Command,
+        deadline: MonotonicTime,
+    ) -> Result<CommandOutcome, CommitError> {
         let raft = self.raft_if_leader()?;
         let len = codec::packed_len(&command);
         if len > COMMAND_LEN_MAX {

@@ -20,11 +20,11 @@ use tumen_core::ids::{StoreId, Term};
 
 use super::absent_voters;
 use super::round_trips::GROWTH_MAX;
-use super::rpc::{VoterRejection, Reply, Request, RequestError, RpcChannel};
+use super::rpc::{Reply, Request, RequestError, RpcChannel, VoterRejection};
 use super::types::{TypeConfig, VoterNode};
 use crate::clock::Clock;
-use crate::store::Store;
 use crate::maintenance_timer;
+use crate::store::Store;
 
 /// First delay before an unreachable voter is tried again. It doubles up to eight times this value. After a short
 /// interruption, a connection must work again well within an election timeout.

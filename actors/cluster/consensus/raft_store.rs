@@ -26,14 +26,14 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, broadcast};
-use tumen_core::cluster::consensus::control::{Command, ControlState, BootstrapRecord, CommandOutcome};
+use tumen_core::cluster::consensus::control::{BootstrapRecord, Command, CommandOutcome, ControlState};
 use tumen_core::cluster::placement::snapshot::Snapshot as ClusterSnapshot;
-use tumen_core::ids::{StoreId, NodeName, Term};
+use tumen_core::ids::{NodeName, StoreId, Term};
 
 use super::status::AppliedState;
 use super::stored_vote::StoredVote;
 use super::types::{
-    RaftEntry, LogId, Membership, Proposal, StorageError, StoredMembership, TypeConfig, Vote, VoterNode,
+    LogId, Membership, Proposal, RaftEntry, StorageError, StoredMembership, TypeConfig, Vote, VoterNode,
     command_of,
 };
 use crate::codec;
@@ -84,9 +84,12 @@ impl RaftLog {
     /// Returns the bootstrap record that this store's voter committed in an earlier boot, if any.
     pub(crate) fn bootstrap(store: &Store) -> Result<Option<BootstrapRecord>, StorageError> {
         if let Some(stored) = read_snapshot(store)? {
-            let ControlState { bootstrap, snapshot, .. } = decode(&stored.data).map_err(machine_read_error)?;
+            let ControlState { bootstrap, snapshot, .. } =
+                decode(&stored.data).map_err(machine_read_error)?;
             let generation = snapshot.map(|snapshot| snapshot.generation);
-            return Ok(bootstrap.map(|it| BootstrapRecord { generation: generation.unwrap_or(it.generation), ..it }));
+            return Ok(
+                bootstrap.map(|it| BootstrapRecord { generation: generation.unwrap_or(it.generation), ..it })
+            );
         }
         // Without a snapshot, the whole log still exists, and it begins with the bootstrap record.
         let first = LogReader { store: store.clone() }.entries(keys(&(..)), ENTRIES_SIZE_MAX)?;
@@ -171,7 +174,9 @@ impl LogReader {
     }
 
     fn read_record<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        let Some(bytes) = self.store.read(Keyspace::Raft, key).map_err(log_read_error)? else { return Ok(None) };
+        let Some(bytes) = self.store.read(Keyspace::Raft, key).map_err(log_read_error)? else {
+            return Ok(None);
+        };
         decode(&bytes).map(Some).map_err(log_read_error)
     }
 }
@@ -184,7 +189,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.entries(keys(&range), usize::MAX)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, StorageError> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         self.entries(keys(&(start..end)), ENTRIES_SIZE_MAX)
     }
 }
@@ -256,8 +265,11 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     {
         let mut batch = Batch::new();
         for entry in entries {
-            batch =
-                batch.put(Keyspace::RaftLog, &key(entry.log_id.index), encode(&entry).map_err(log_write_error)?);
+            batch = batch.put(
+                Keyspace::RaftLog,
+                &key(entry.log_id.index),
+                encode(&entry).map_err(log_write_error)?,
+            );
             if let EntryPayload::Normal(proposal) = &entry.payload {
                 self.proposals.record_appended(proposal);
             }
@@ -366,7 +378,8 @@ impl RaftStateMachine<TypeConfig> for ControlStateMachine {
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
-            let outcome = command_of(&entry).map_or(CommandOutcome::NoCommand, |command| self.state.apply(command));
+            let outcome =
+                command_of(&entry).map_or(CommandOutcome::NoCommand, |command| self.state.apply(command));
             if matches!(outcome, CommandOutcome::Published { .. })
                 && let (Some(snapshots), Some(snapshot)) = (&self.cluster_snapshots, &self.state.snapshot)
             {
@@ -451,7 +464,9 @@ impl StoredSnapshot {
 }
 
 fn read_snapshot(store: &Store) -> Result<Option<StoredSnapshot>, StorageError> {
-    let Some(bytes) = store.read(Keyspace::Raft, SNAPSHOT).map_err(machine_read_error)? else { return Ok(None) };
+    let Some(bytes) = store.read(Keyspace::Raft, SNAPSHOT).map_err(machine_read_error)? else {
+        return Ok(None);
+    };
     decode(&bytes).map(Some).map_err(machine_read_error)
 }
 

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::ids::{StoreId, NodeName};
+use tumen_core::ids::{NodeName, StoreId};
 
 use super::round_trips::RoundTrips;
 use super::types::{LogId, TypeConfig};
@@ -302,7 +302,7 @@ mod tests {
     use tumen_core::time::UnixMillis;
 
     use super::super::handle::COMMAND_LEN_MAX;
-    use super::super::types::{RaftEntry, Proposal, Vote};
+    use super::super::types::{Proposal, RaftEntry, Vote};
     use super::*;
     use crate::transport::CONTROL_LEN_MAX;
 
@@ -380,7 +380,11 @@ mod tests {
             entries: vec![RaftEntry { log_id, payload }],
             leader_commit: Some(log_id),
         };
-        Message::Request { id: u64::MAX, store_id: Some(StoreId(u64::MAX)), request: Request::Append(request) }
+        Message::Request {
+            id: u64::MAX,
+            store_id: Some(StoreId(u64::MAX)),
+            request: Request::Append(request),
+        }
     }
 
     #[test]

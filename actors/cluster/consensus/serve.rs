@@ -7,9 +7,9 @@ use std::time::Duration;
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use tokio::sync::oneshot;
-use tumen_core::ids::{StoreId, NodeName};
+use tumen_core::ids::{NodeName, StoreId};
 
-use super::rpc::{self, Message, VoterRejection, Reply, Request};
+use super::rpc::{self, Message, Reply, Request, VoterRejection};
 use super::shared::{ConsensusMsg, ConsensusParts};
 use super::types::Raft;
 use super::{bare_heartbeats, older_leader};
@@ -119,7 +119,9 @@ async fn serve(
         }
         Request::TakeLeadership => {
             if shared.published.leadership.borrow().leader.as_ref() != Some(from) {
-                return Err(VoterRejection::Failed(format!("{from} is not the leader according to this node")));
+                return Err(VoterRejection::Failed(format!(
+                    "{from} is not the leader according to this node"
+                )));
             }
             shared.cast(ConsensusMsg::TakeLeadership);
             Ok(Reply::Done)

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
 use tumen_core::cluster::consensus::election::Electorate;
 use tumen_core::cluster::consensus::lease::Contacts;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{StoreId, NodeName, Term};
+use tumen_core::ids::{NodeName, StoreId, Term};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::consensus::control::ControlState;
 use tumen_core::cluster::consensus::voters::Voters;
-use tumen_core::ids::{StoreId, NodeName, Term};
+use tumen_core::ids::{NodeName, StoreId, Term};
 use tumen_core::time::MonotonicTime;
 
 use super::rpc::VoterRejection;

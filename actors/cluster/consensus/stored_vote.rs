@@ -31,7 +31,8 @@ impl StoredVote {
     /// Returns whether `vote` is still this voter's latest vote. Returns false while the disk is stalled, so that the
     /// other voters replace a leader with a stalled disk.
     pub(super) fn confirms(&self, vote: Vote) -> bool {
-        let is_stalled = self.writing_since.lock().is_some_and(|since| maintenance_timer::now() >= since + SLOWEST);
+        let is_stalled =
+            self.writing_since.lock().is_some_and(|since| maintenance_timer::now() >= since + SLOWEST);
         !is_stalled && *self.vote.lock() == Some(vote)
     }
 }

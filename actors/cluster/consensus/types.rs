@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::consensus::control::{Command, CommandOutcome};
 use tumen_core::cluster::consensus::voters::Voters;
-use tumen_core::ids::{StoreId, NodeName};
+use tumen_core::ids::{NodeName, StoreId};
 use tumen_core::sorting::CollectOrdered;
 
 openraft::declare_raft_types!(

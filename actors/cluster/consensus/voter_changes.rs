@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use tumen_core::cluster::consensus::voters::Voters;
-use tumen_core::ids::{StoreId, NodeName};
+use tumen_core::ids::{NodeName, StoreId};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 

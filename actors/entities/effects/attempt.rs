@@ -158,8 +158,11 @@ impl Attempt {
             message.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
         // The effect has its own label in the call chain, because a call from the effect to its entity is not a cycle.
         let label = format!("effect {}", message.name);
-        let scoped =
-            call_chain::scope(label.into(), callers, self.run_watched(message, supervised, Arc::clone(&info)));
+        let scoped = call_chain::scope(
+            label.into(),
+            callers,
+            self.run_watched(message, supervised, Arc::clone(&info)),
+        );
         let span = scoped.span().clone();
         // The watchdog catches panics during polls. This catches panics in the destructors of a dropped attempt.
         let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
@@ -182,7 +185,9 @@ impl Attempt {
         let noting = crashes.is_alert().then_some(Noting::Always);
         let work = work_of(&message);
         match noting.and_then(|_| crashes.check(&work).err()) {
-            Some(reason @ Suspension::Culprit(_)) => return Some(Err(EffectError::Fatal(reason.to_string()))),
+            Some(reason @ Suspension::Culprit(_)) => {
+                return Some(Err(EffectError::Fatal(reason.to_string())));
+            }
             Some(reason) => return Some(Err(EffectError::Refused(reason.to_string()))),
             None => {}
         }

@@ -19,7 +19,7 @@ use tumen_core::entities::effects::{AttemptId, REPORT};
 use tumen_core::partitions::request::CallError;
 
 use super::attempt::{Attempt, End, Ended};
-use super::detached::{Instruction, News, AttemptReport, SILENT_MAX};
+use super::detached::{AttemptReport, Instruction, News, SILENT_MAX};
 use crate::codec;
 use crate::entities::PerNode;
 use crate::entities::partition::Partition;
@@ -114,7 +114,11 @@ impl Future for Detachable {
 
 /// Raises the attempt's stop signal when only `stop_limit` is left of the node's shutdown, and then drops the attempt.
 /// Never returns.
-async fn stop_with_node(per_node: Arc<PerNode>, supervised: SupervisedInstance, stop_limit: Duration) -> Ended {
+async fn stop_with_node(
+    per_node: Arc<PerNode>,
+    supervised: SupervisedInstance,
+    stop_limit: Duration,
+) -> Ended {
     let deadline = per_node.in_place.deadline().await;
     sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
     supervised.kill_at(deadline);

@@ -11,7 +11,7 @@ use tumen_core::entities::effects::Effect;
 use tumen_core::supervision::ActorName;
 
 use crate::entities::{AttemptInfo, EffectError, EffectKind};
-use crate::supervision::{Explorer, FinalFailure, Loss, ActorTracker, catch_panic};
+use crate::supervision::{ActorTracker, Explorer, FinalFailure, Loss, catch_panic};
 
 /// Returns the code of an attempt. Only a first attempt fails here, so an effect fails permanently only if the explorer
 /// chooses that.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, EffectProgress, id_of};
+use tumen_core::entities::effects::{Effect, EffectPolicy, EffectProgress, PREFIX, id_of};
 use tumen_core::entities::messages::RESULT_SUFFIX;
-use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Number};
 use tumen_core::entities::projections::{Delivered, is_projection, short_name};
 use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::request::MessageId;
@@ -201,7 +201,9 @@ fn record_work(partition: &Partition, effect: &Effect, end: &End) {
         End::Delivered(_) | End::Returned { result: Ok(_), .. } => WorkOutcome::Succeeded,
         End::FalseStart | End::Dropped => return,
         End::Returned { .. } if effect.is_cancelled() => return,
-        End::Returned { result: Err(EffectError::Rejected(reason)), .. } => WorkOutcome::Rejected(reason.clone()),
+        End::Returned { result: Err(EffectError::Rejected(reason)), .. } => {
+            WorkOutcome::Rejected(reason.clone())
+        }
         End::Returned { result: Err(error), details, .. } => {
             WorkOutcome::Failed(with_details(&error.to_string(), details.as_deref()))
         }
@@ -254,7 +256,8 @@ pub(super) fn of_exhaustion(
     effect: &Effect,
 ) -> Step {
     let attempts = effect.progress.attempts;
-    let reason = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
+    let reason =
+        format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
     giving_up(partition, messages, kind, effect, &EffectError::Fatal(reason), None)
 }
 
@@ -337,8 +340,16 @@ fn answering(partition: &Partition, effect: &Effect, response: Option<&Bytes>) -
         let message = MessageId::of(name).in_encoding(Encoding::Named);
         // The result has no sender, so it becomes a dead letter if the entity rejects it.
         let id = id_of(durable_message.to);
-        let result =
-            DurableMessage { to: durable_message.from, from: "", message, name, since: partition.unix(), body, id, ..durable_message };
+        let result = DurableMessage {
+            to: durable_message.from,
+            from: "",
+            message,
+            name,
+            since: partition.unix(),
+            body,
+            id,
+            ..durable_message
+        };
         moves.added.push((MessageLocation::Inbox, result.encode()));
     }
     Step::ending(effect.number, moves)

@@ -253,8 +253,8 @@ impl Effects {
     /// Called when the partition leaves this node. Attempts that finish in place keep running, provided that every
     /// later primary will wait for them (O21).
     fn detach(&mut self, partition: &Partition, messages: &mut MessageStore) {
-        let may_detach =
-            !partition.supervised.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
+        let may_detach = !partition.supervised.is_replaced()
+            && partition.router.routing_table().all_know_detached_attempts();
         for attempt in std::mem::take(&mut self.detachable) {
             let number = attempt.id.number;
             let mark =

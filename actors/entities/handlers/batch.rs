@@ -15,7 +15,7 @@ use super::activations::{Activation, Activations, Cause};
 use super::concurrency::{Lane, Lanes};
 use super::object::Object;
 use super::run::HandlerResult;
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::entities::kind::Trigger;
 use crate::entities::messages::store::{MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
@@ -177,7 +177,8 @@ impl HandlerBatch {
                 Some(moves) => {
                     let Activation { id, running, .. } = &active[ended.place];
 
-                    let entry = MessageEntry { answer: response, changes, moves: *moves, receiver: id, keys: None };
+                    let entry =
+                        MessageEntry { answer: response, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
                     if let (Err(reason), Some(Cause::Letter(message))) = (&logged, running) {
                         // Without this delay, the message would start again immediately, and the log would reject it

@@ -31,7 +31,7 @@ use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
 use crate::entities::indexes::changes::IndexChanges;
 use crate::entities::kind::{EncodedState, EntityKind, LiveEntity, Trigger};
-use crate::entities::partition::oversight::{HandlerOutcome, Failure, Oversight};
+use crate::entities::partition::oversight::{Failure, HandlerOutcome, Oversight};
 use crate::entities::projections::reader;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::{Produced, drop_cancelled_results};

@@ -49,7 +49,8 @@ impl EntityHost {
         let has_capacity = self.lanes.admits_call(kind, self.partition.supervised.actor_tracker().threads())
             && !self.would_prolong_stop(kind, message, &delivery);
         let capacity = if has_capacity { Ok(()) } else { Err(CallError::Overloaded) };
-        let allowed = self.admit(&delivery).and(capacity).inspect_err(|rejection| turn.note_rejection(rejection));
+        let allowed =
+            self.admit(&delivery).and(capacity).inspect_err(|rejection| turn.note_rejection(rejection));
         if let Err(rejection) = allowed.and_then(|()| turn.admit(&mut delivery)) {
             return delivery.reply(Err(rejection));
         }
@@ -204,7 +205,9 @@ impl EntityHost {
                 activation.used_at = self.partition.now.instant;
             }
             Cause::Letter(message) => {
-                if let Some(trace) = DurableMessage::decode(&message.bytes).and_then(|message| message.trace_context()) {
+                if let Some(trace) =
+                    DurableMessage::decode(&message.bytes).and_then(|message| message.trace_context())
+                {
                     callers = callers.with_trace(trace);
                 }
                 activation.used_at = self.partition.now.instant;
@@ -271,7 +274,9 @@ impl EntityHost {
 /// Identifies the stored work, a sent message or a reminder, for which a handler runs.
 fn origin_of(cause: &Cause, id: &str, stored: Option<&EntityRecord>) -> Option<Origin> {
     match cause {
-        Cause::Letter(message) => Some(Origin::of_durable_message(id, DurableMessage::decode(&message.bytes)?.id?)),
+        Cause::Letter(message) => {
+            Some(Origin::of_durable_message(id, DurableMessage::decode(&message.bytes)?.id?))
+        }
         Cause::Reminder => {
             let reminders = stored?.reminders();
             let fired = reminders.first()?;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::messages::{DurableMessage, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -100,7 +100,10 @@ impl EntityHost {
         let activation = &self.active[place];
         let outcome = match reply {
             Ok(_) => WorkOutcome::Succeeded,
-            Err(err) if ending == HandlerOutcome::Rejected || RejectReason::of(err) == Some(RejectReason::NoSuchEntity) => {
+            Err(err)
+                if ending == HandlerOutcome::Rejected
+                    || RejectReason::of(err) == Some(RejectReason::NoSuchEntity) =>
+            {
                 WorkOutcome::Rejected(text_of(err))
             }
             Err(err) => WorkOutcome::Failed(text_of(err)),
@@ -190,7 +193,13 @@ impl EntityHost {
     /// If the handler of a sent message failed, decides what happens to the message. Counts the message as delivered if
     /// it was handled or rejected.
     #[inline]
-    fn conclude_message(&mut self, ended: &mut Ended, message: &InboxMessage, reply: &Reply, outcome: HandlerOutcome) {
+    fn conclude_message(
+        &mut self,
+        ended: &mut Ended,
+        message: &InboxMessage,
+        reply: &Reply,
+        outcome: HandlerOutcome,
+    ) {
         if let Err(err) = reply {
             let verdict = Verdict::of(err, outcome, self.active[ended.place].kind.retry_messages_for);
             ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
@@ -219,7 +228,10 @@ impl EntityHost {
             turn.measure(&mut delivery, took);
 
             if self.partition.now.instant > delivery.deadline {
-                self.partition.supervised.actor_tracker().record_late_reply(&ActorName::entity(&activation.id));
+                self.partition
+                    .supervised
+                    .actor_tracker()
+                    .record_late_reply(&ActorName::entity(&activation.id));
             }
             ended.request = Some(EndedCall { delivery, reply });
             activation.running = Some(Cause::Logging);

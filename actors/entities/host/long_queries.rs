@@ -14,7 +14,7 @@ use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::EntityHost;
 use crate::calls::delivery::turns::{Turn, TurnEntity};
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::entities::handlers::concurrency::WAITING_MAX;
 use crate::entities::replies::malformed;
 use crate::overload::threads::RunQueueId;
@@ -88,7 +88,11 @@ impl EntityHost {
     fn run_query(&self, delivery: Delivery, method: MessageId) {
         let begun_at = Instant::now();
         let reply = self.partition.records.query_all(std::slice::from_ref(&delivery)).pop().flatten();
-        self.partition.supervised.actor_tracker().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
+        self.partition
+            .supervised
+            .actor_tracker()
+            .threads()
+            .record(RunQueueId::of(method, false), begun_at.elapsed());
 
         match reply {
             Some(reply) => self.partition.log.finish_reads(vec![PendingReply { delivery, reply }]),

@@ -109,7 +109,9 @@ impl EntityHost {
     /// Starts the handler for a free entity's next sent message, if there is one that may start.
     pub(super) fn begin_durable_message(&mut self, place: ActivationPlace) -> bool {
         let activation = &self.active[place];
-        let Some(InboxMessage { number, bytes }) = self.messages.next_of(&activation.id) else { return false };
+        let Some(InboxMessage { number, bytes }) = self.messages.next_of(&activation.id) else {
+            return false;
+        };
         if self.letters_left == 0 || activation.stop.is_some() || !self.may_begin_messages() {
             self.messages.inboxes.defer(&activation.id);
             return false;

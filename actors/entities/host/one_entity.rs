@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Found, InBackup, Listing, Step};
 use tumen_core::entities::effects::{self, Cancellation};
-use tumen_core::entities::messages::{DurableMessage, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::key_rows::{CopiedKey, has_owner, message_of_row};
@@ -16,7 +16,7 @@ use tumen_core::table::Row;
 
 use super::EntityHost;
 use super::restores::{Restoring, replaced_records};
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::codec;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::index_functions;
@@ -101,7 +101,8 @@ impl EntityHost {
         }
 
         // The reply shares its entry with the deletions, so a retry after a failover learns what was dropped.
-        let entry = MessageEntry { answer: response, moves: self.dropping(&dropped), ..MessageEntry::default() };
+        let entry =
+            MessageEntry { answer: response, moves: self.dropping(&dropped), ..MessageEntry::default() };
         let logged = self.messages.log(&mut self.partition.lock_log(), entry);
         if logged.is_ok() {
             self.handle_dropped(&dropped);
@@ -226,8 +227,8 @@ impl EntityHost {
             found.partition = Some(index);
 
             let is_discarded = self.messages.shared.effects().get(number).is_some_and(|it| it.drops_result);
-            let has_arrived =
-                location == MessageLocation::Outbox(index) && found.is_accepted(&self.messages.marks().accepted);
+            let has_arrived = location == MessageLocation::Outbox(index)
+                && found.is_accepted(&self.messages.marks().accepted);
             if is_discarded || has_arrived {
                 continue;
             }
@@ -293,7 +294,9 @@ impl EntityHost {
         for (Found { location, number, .. }, bytes) in dropped {
             if let MessageLocation::Delayed(_) = location {
                 self.messages.shared.delayed().remove(bytes);
-            } else if let Some(message) = DurableMessage::decode(bytes).filter(|_| *location == MessageLocation::Inbox) {
+            } else if let Some(message) =
+                DurableMessage::decode(bytes).filter(|_| *location == MessageLocation::Inbox)
+            {
                 self.messages.inboxes.remove(message.to, *number);
                 // No handler finishes here, so nothing else would start the receiver's next message.
                 self.messages.inboxes.defer(message.to);

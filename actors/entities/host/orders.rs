@@ -14,7 +14,7 @@ use crate::entities::replies::malformed;
 use crate::table::Table;
 use bytes::Bytes;
 use tumen_core::entities::messages::requests::MessageCommand;
-use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Number};
 use tumen_core::entities::projections::is_projection;
 use tumen_core::partitions::reject_reason::{NO_SUCH_MESSAGE, RejectReason};
 use tumen_core::partitions::request::CallError;

@@ -20,7 +20,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::orders;
 use super::{EntityHost, restores};
-use crate::calls::delivery::{PendingReply, AttemptOutcome, Delivery};
+use crate::calls::delivery::{AttemptOutcome, Delivery, PendingReply};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
 use crate::entities::handlers::batch::BATCH_LEN;
@@ -157,7 +157,9 @@ impl EntityHost {
             COUNT_RECEIVED => Some(inbox::count_received(&self.messages)),
             LAGS => Some(encode_reply(&self.projections.lags(&self.messages))),
             COUNT_SENT => Some(self.outbox_sender.count_sent(&self.messages, body)),
-            EXPORT if self.needs_consistent_snapshot(body) => Some(Err(RejectReason::NeedsConsistentSnapshot.error(NEEDS_CONSISTENT_SNAPSHOT))),
+            EXPORT if self.needs_consistent_snapshot(body) => {
+                Some(Err(RejectReason::NeedsConsistentSnapshot.error(NEEDS_CONSISTENT_SNAPSHOT)))
+            }
             QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
                 Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))
@@ -193,7 +195,8 @@ impl EntityHost {
         // The lease is checked after the values were read, so no later primary can have changed them before (L10).
         let Some(position) = log.confirm_reads() else {
             batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
-            let responses = batch.into_iter().zip(replies).map(|(delivery, reply)| PendingReply { delivery, reply });
+            let responses =
+                batch.into_iter().zip(replies).map(|(delivery, reply)| PendingReply { delivery, reply });
             log.finish_reads(responses.collect());
             return log.flush();
         };
@@ -253,7 +256,8 @@ impl EntityHost {
         let records = &mut self.partition.records;
         match finished {
             Finished::Answers(responses) => {
-                for failed in responses.iter().filter(|it| it.delivery.message == QUERY && it.reply.is_err()) {
+                for failed in responses.iter().filter(|it| it.delivery.message == QUERY && it.reply.is_err())
+                {
                     let query = Envelope::decode(&failed.delivery.body);
                     records.check_readable(query.and_then(|it| records.table().entity(it.id).ok()?).as_ref());
                 }

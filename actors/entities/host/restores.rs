@@ -8,7 +8,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;
 use tumen_core::entities::messages::requests::stamp;
-use tumen_core::entities::messages::{IDS_IN_FILES, DurableMessage, MARKS, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, IDS_IN_FILES, MARKS, MessageLocation, Moves};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::keys::owners_of_entity;
@@ -17,7 +17,7 @@ use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{Payload, Row, collections};
 
 use super::EntityHost;
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::handlers::activations::Activations;
@@ -119,7 +119,10 @@ impl EntityHost {
         let logged = if moves == Moves::default() {
             log.finish(response, changes)
         } else {
-            self.messages.log(&mut log, MessageEntry { answer: response, changes, moves, receiver: PREFIX, keys: None })
+            self.messages.log(
+                &mut log,
+                MessageEntry { answer: response, changes, moves, receiver: PREFIX, keys: None },
+            )
         };
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);

@@ -33,7 +33,10 @@ pub(super) enum Phase {
 }
 
 /// Returns a channel with the entities that an operator restarts. Each restart triggers the alarm.
-pub(super) fn subscribe_restarts(supervised: &SupervisedInstance, alarm: &Alarm) -> UnboundedReceiver<ActorName> {
+pub(super) fn subscribe_restarts(
+    supervised: &SupervisedInstance,
+    alarm: &Alarm,
+) -> UnboundedReceiver<ActorName> {
     let (sender, restarts) = unbounded_channel();
     let waker = alarm.context().waker().clone();
     supervised.on_restart(move |entity| {

@@ -125,7 +125,8 @@ impl EntityHost {
         let now = self.partition.now.instant;
         let mut next = self.link_tasks(place, Tasks::default());
         let activation = &mut self.active[place];
-        let previous = activation.tasks.take().filter(|previous| now - previous.since < Supervision::STABLE_AFTER);
+        let previous =
+            activation.tasks.take().filter(|previous| now - previous.since < Supervision::STABLE_AFTER);
         next.failures = previous.map_or(0, |previous| previous.failures);
         activation.tasks = Some(next);
         activation.postpone_restart(now);

@@ -126,7 +126,8 @@ impl Index {
     /// Returns the values of each record.
     pub(crate) async fn derive(&self, records: Vec<EntityRecord>) -> Result<Vec<IndexValues>, RoundError> {
         let all =
-            index_functions::run(Lane::Background, self.per_node.actor_tracker.get(), &self.kind, records).await?;
+            index_functions::run(Lane::Background, self.per_node.actor_tracker.get(), &self.kind, records)
+                .await?;
         Ok(all.into_iter().map(|mut values| values.swap_remove(self.place)).collect())
     }
 

@@ -28,7 +28,7 @@ use self::maintained::{Comparison, Maintained, Round, Sample};
 use super::changes::IndexChanges;
 use super::index::Index;
 use crate::alarm::Alarm;
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::compat::indexes::serves_older_caller;
 use crate::entities::kind::EntityKind;
 use crate::entities::partition::Partition;

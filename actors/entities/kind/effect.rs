@@ -68,7 +68,8 @@ pub trait EffectType: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
 
     /// Returns the message that carries a final error to the entity, if the entity expects a result.
-    fn give_up(&self, message: DurableMessage<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError>;
+    fn give_up(&self, message: DurableMessage<'_>, error: &EffectError)
+    -> Result<Option<Bytes>, EffectError>;
 }
 
 /// What an attempt shares with the runtime.

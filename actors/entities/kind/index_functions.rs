@@ -308,7 +308,8 @@ fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {
 }
 
 pub(crate) fn has_same_state(previous: Option<&EntityRecord>, record: &EntityRecord) -> bool {
-    let is_same =
-        |previous: &EntityRecord| previous.version() == record.version() && previous.state() == record.state();
+    let is_same = |previous: &EntityRecord| {
+        previous.version() == record.version() && previous.state() == record.state()
+    };
     !record.is_deletion() && previous.is_some_and(is_same)
 }

@@ -4,12 +4,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use tumen_core::entities::effects::Effect;
 use tumen_core::entities::messages::requests::{List, Listed, Search};
-use tumen_core::entities::messages::{DurableMessage, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Number};
 use tumen_core::partitions::request::Reply;
 use tumen_core::sorting::SharedSort;
 
 use super::store::{MessageStore, letters};
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::codec;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::Reads;
@@ -48,8 +48,10 @@ fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) ->
     for ((number, bytes), failure) in
         messages.inboxes.failing().filter(|((number, _), _)| Some(*number) > after)
     {
-        failing
-            .extend(DurableMessage::decode(bytes).map(|letter| (*number, DurableMessage { cause: &failure.why, ..letter })));
+        failing.extend(
+            DurableMessage::decode(bytes)
+                .map(|letter| (*number, DurableMessage { cause: &failure.why, ..letter })),
+        );
     }
 
     failing.shared_sort_by_key(|(number, _)| *number);
@@ -60,7 +62,8 @@ fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) ->
 pub(crate) fn list_effects(messages: &MessageStore, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let listed = |effect: &Effect| {
-        let letter = DurableMessage { cause: &effect.progress.encode(), body: &[], ..effect.letter() }.encode();
+        let letter =
+            DurableMessage { cause: &effect.progress.encode(), body: &[], ..effect.letter() }.encode();
         (Listed { number: effect.number, letter }, effect.is_running())
     };
 
@@ -81,7 +84,8 @@ fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
 pub(crate) fn page(all: impl Iterator<Item = Listed>) -> Reply {
     let mut len = 0;
     // Strip the ids, because the requesting node may not support them.
-    let all = all.map(|Listed { number, letter }| Listed { number, letter: DurableMessage::without_id(letter) });
+    let all =
+        all.map(|Listed { number, letter }| Listed { number, letter: DurableMessage::without_id(letter) });
     let fitting = all.take_while(|listed| {
         let fits = len < PAGE_LEN_MAX;
         len += listed.letter.len();

@@ -8,7 +8,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
 use tumen_core::entities::messages::requests::{Listed, Search};
-use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, DurableMessage, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{
+    DELAYED_LEN_MAX, DelayedShares, DurableMessage, MessageLocation, Moves, Number,
+};
 use tumen_core::partitions::reject_reason::{NO_SUCH_MESSAGE, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
@@ -38,7 +40,9 @@ impl DelayedCount {
     }
 
     pub(crate) fn advance(&mut self, table: &Table, messages: &mut MessageStore, alarm: &Alarm) {
-        if matches!(self, Self::Postponed) && table.read().messages_len(MessageLocation::DELAYED) >= COUNTED_FROM_LEN {
+        if matches!(self, Self::Postponed)
+            && table.read().messages_len(MessageLocation::DELAYED) >= COUNTED_FROM_LEN
+        {
             // From here on, `DelayedShares` tracks only the changes made after this copy of the table.
             *messages.shared.delayed() = DelayedShares::default();
             let copy = table.copy();
@@ -69,8 +73,9 @@ fn count(table: &Table) -> DelayedShares {
 pub(crate) fn list(table: &Table, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let key = after.map(|(due, number)| MessageLocation::Delayed(due).key(number));
-    let is_wanted =
-        |message: DurableMessage<'_>| entity.as_deref().is_none_or(|id| message.to == id || message.from == id);
+    let is_wanted = |message: DurableMessage<'_>| {
+        entity.as_deref().is_none_or(|id| message.to == id || message.from == id)
+    };
 
     let mut failure = None;
     let found = letters(table, MessageLocation::DELAYED, key.as_deref().map_or(Unbounded, Excluded))

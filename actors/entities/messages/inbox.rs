@@ -7,7 +7,7 @@
 use tumen_core::PartitionId;
 use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
-use tumen_core::entities::messages::{DurableMessage, Moves, Received, Tally, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Received, Tally};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -106,8 +106,8 @@ fn add_batch(
         [&moves.marks, messages.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
     let previous = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
     let new = batch.letters.len() as u64;
-    let tally =
-        earlier.map(|earlier| Tally::after_batch(previous, earlier.saturating_add(offered as u64 - new), new));
+    let tally = earlier
+        .map(|earlier| Tally::after_batch(previous, earlier.saturating_add(offered as u64 - new), new));
 
     moves.marks.accept(batch.source, *last, tally);
     moves.added.extend(batch.letters.into_iter().map(|(_, message)| (MessageLocation::Inbox, message)));
@@ -191,7 +191,10 @@ fn posting(
     } else {
         messages.shared.check_budget("", posted.name, false)?;
     }
-    let moves = Moves { added: vec![(due.map_or(MessageLocation::Inbox, MessageLocation::Delayed), message)], ..Moves::default() };
+    let moves = Moves {
+        added: vec![(due.map_or(MessageLocation::Inbox, MessageLocation::Delayed), message)],
+        ..Moves::default()
+    };
     partition.log.check_capacity()?;
     partition.records.begin_entry(&mut partition.records.free_capacity()).reserve(moves.growth())?;
 

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tumen_core::PartitionId;
 use tumen_core::entities::messages::requests::{Batch, DELIVER, Receipt, stamp};
-use tumen_core::entities::messages::{Marks, Moves, Number, Sent, MessageLocation};
+use tumen_core::entities::messages::{Marks, MessageLocation, Moves, Number, Sent};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply};

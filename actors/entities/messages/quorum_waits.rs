@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::cluster::LeaseGuard;
 use crate::replication::WorkerLog;
 

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use tumen_core::compat::failure::spell;
-use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MessageLocation, Moves, Number};
 use tumen_core::partitions::failure::{Cause, Failure, with_details};
 use tumen_core::partitions::reject_reason::{NO_SUCH_ENTITY, RejectReason};
 use tumen_core::partitions::request::CallError;
@@ -46,7 +46,9 @@ impl Verdict {
             failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
         match outcome {
             _ if RejectReason::of(error) == Some(RejectReason::NodeFull) => Self::LacksRoom(reason),
-            HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::NoSuchEntity) => Self::NoReceiver,
+            HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::NoSuchEntity) => {
+                Self::NoReceiver
+            }
             HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::Invalid) => {
                 let text = failure.map_or("", |failure| &failure.text);
                 Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
@@ -114,7 +116,13 @@ pub(crate) fn judge(
     let entity = message.to;
     let name = message.name;
     let failures = failure.count;
-    tracing::warn!(?entity, name, failures, error = reason, "sent message failed, it is delivered again later");
+    tracing::warn!(
+        ?entity,
+        name,
+        failures,
+        error = reason,
+        "sent message failed, it is delivered again later"
+    );
     None
 }
 
@@ -127,7 +135,12 @@ fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
         .then_some(policy)
 }
 
-fn returning(partition: &Partition, number: Number, message: &DurableMessage<'_>, reason: &str) -> Option<Moves> {
+fn returning(
+    partition: &Partition,
+    number: Number,
+    message: &DurableMessage<'_>,
+    reason: &str,
+) -> Option<Moves> {
     let returned = message.returned(partition.unix(), reason)?;
     let added = vec![(partition.outbox_for(&returned).ok()?, returned.encode())];
     Some(Moves { removed: [(MessageLocation::Inbox, number)].into(), added, ..Moves::default() })
@@ -151,7 +164,11 @@ pub(crate) fn burying(
             "sent message is a dead letter, see `tumen messages dead`"
         );
         let mut moves = Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() };
-        moves.put(MessageLocation::Dead, number, DurableMessage { cause, since: partition.unix(), ..*message }.encode());
+        moves.put(
+            MessageLocation::Dead,
+            number,
+            DurableMessage { cause, since: partition.unix(), ..*message }.encode(),
+        );
         moves
     })
 }

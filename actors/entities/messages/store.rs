@@ -11,13 +11,15 @@ use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::{Ledger, is_effect};
 use tumen_core::entities::messages::requests::Backlog;
-use tumen_core::entities::messages::{ID_PREFIX, Inboxes, DurableMessage, MARKS, Marks, Moves, Number, Outbox, MessageLocation};
+use tumen_core::entities::messages::{
+    DurableMessage, ID_PREFIX, Inboxes, MARKS, Marks, MessageLocation, Moves, Number, Outbox,
+};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 
 use super::quorum_waits::QuorumWaits;
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::calls::export_parts::with_id;
 use crate::entities::kind::EntityKinds;
 use crate::entities::partition::Partition;
@@ -247,10 +249,15 @@ impl MessageStore {
             }
             len += bytes.len();
             moves.removed.push((location, number));
-            moves.added.extend(DurableMessage::decode(&bytes).map(|message| match partition.outbox_for(&message) {
-                Ok(outbox) => (outbox, bytes.clone()),
-                // A backup was restored into a cluster whose partitioner doesn't accept the key.
-                Err(cause) => (MessageLocation::Dead, DurableMessage { cause: &cause.to_string(), ..message }.encode()),
+            moves.added.extend(DurableMessage::decode(&bytes).map(|message| {
+                match partition.outbox_for(&message) {
+                    Ok(outbox) => (outbox, bytes.clone()),
+                    // A backup was restored into a cluster whose partitioner doesn't accept the key.
+                    Err(cause) => (
+                        MessageLocation::Dead,
+                        DurableMessage { cause: &cause.to_string(), ..message }.encode(),
+                    ),
+                }
             }));
             released.push(bytes);
         }
@@ -280,7 +287,11 @@ impl MessageStore {
         &self,
         table: &Table,
     ) -> impl Iterator<Item = Result<(MessageLocation, Number, Bytes), TableError>> + use<> {
-        letters(table, MessageLocation::DELAYED, Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()))
+        letters(
+            table,
+            MessageLocation::DELAYED,
+            Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()),
+        )
     }
 
     /// Logs an entry that only moves messages. Any message that leaves an inbox belongs to `receiver`.
@@ -336,7 +347,9 @@ impl MessageStore {
                 self.inboxes.remove(receiver, *number);
             }
         }
-        for (_, number, message) in moves.rewritten.iter().filter(|(location, ..)| *location == MessageLocation::Inbox) {
+        for (_, number, message) in
+            moves.rewritten.iter().filter(|(location, ..)| *location == MessageLocation::Inbox)
+        {
             self.shared.effects().rewrite(*number, &self.shared.charge(message.clone()));
         }
         for (nth, (location, message)) in moves.added.into_iter().enumerate() {
@@ -371,13 +384,15 @@ impl MessageStore {
         let (sent, sent_len) = outbox.size();
         let (accepted, accepted_len) = inboxes.size();
         let reader = table.read();
-        let [delayed, dead] = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| reader.message_count(location) as u64);
+        let [delayed, dead] = [MessageLocation::DELAYED, MessageLocation::DEAD]
+            .map(|location| reader.message_count(location) as u64);
         let full_delays = self.shared.delayed().full_count(reader.messages_len(MessageLocation::DELAYED));
         // The reader holds the table's lock, which `all_items` takes again.
         drop(reader);
         let has_any = |location| table.all_items(location).next().is_some();
-        let has_letters =
-            self.next_delayed.is_some() || dead > 0 || [MessageLocation::OUTBOX, MessageLocation::INBOX].into_iter().any(has_any);
+        let has_letters = self.next_delayed.is_some()
+            || dead > 0
+            || [MessageLocation::OUTBOX, MessageLocation::INBOX].into_iter().any(has_any);
         Backlog {
             waiting: (sent + accepted) as u64,
             waiting_len: (sent_len + accepted_len) as u64,

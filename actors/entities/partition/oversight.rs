@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tumen_core::crashes::{Suspension, Work};
 use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::{HandlerKind, ActorName, Supervision};
+use tumen_core::supervision::{ActorName, HandlerKind, Supervision};
 
 use crate::crashes::Noting;
 use crate::entities::kind::EntityKind;
@@ -123,7 +123,8 @@ impl Oversight {
     /// Returns whether this activity needs its own stop timeout. The partition aborts handlers only after the longest
     /// stop timeout among its kinds, and that doesn't cover a deactivation that started before the partition's stop.
     fn has_own_stop_time(&self, handler_kind: HandlerKind) -> bool {
-        handler_kind == HandlerKind::Stop || self.kind.supervision.stop_limit() < self.supervised.policy().stop_limit()
+        handler_kind == HandlerKind::Stop
+            || self.kind.supervision.stop_limit() < self.supervised.policy().stop_limit()
     }
 
     pub(crate) async fn wait_for_kill(&self) {
@@ -139,19 +140,30 @@ impl Oversight {
     fn interrupted(&self, handler_kind: HandlerKind, reason: Interrupted) -> Failure {
         let reason = match reason {
             Interrupted::Replaced | Interrupted::Killed => {
-                return Failure { error: CallError::Fenced { changed: true }, outcome: HandlerOutcome::Abandoned };
+                return Failure {
+                    error: CallError::Fenced { changed: true },
+                    outcome: HandlerOutcome::Abandoned,
+                };
             }
             Interrupted::Refused if self.supervised.stop_signal().is_stopping() => {
-                return Failure { error: CallError::Fenced { changed: false }, outcome: HandlerOutcome::Abandoned };
+                return Failure {
+                    error: CallError::Fenced { changed: false },
+                    outcome: HandlerOutcome::Abandoned,
+                };
             }
             Interrupted::Refused => return reason.call_error().into(),
-            Interrupted::LeaseLost => return Failure { error: reason.call_error(), outcome: HandlerOutcome::Abandoned },
+            Interrupted::LeaseLost => {
+                return Failure { error: reason.call_error(), outcome: HandlerOutcome::Abandoned };
+            }
             Interrupted::Failed(reason) if handler_kind == HandlerKind::Start => {
                 self.record_failed_start(&reason);
                 return CallError::Rejected(reason.into()).into();
             }
             Interrupted::Failed(reason) | Interrupted::PassedOn(reason) => {
-                return Failure { error: CallError::Rejected(reason.into()), outcome: HandlerOutcome::Handled };
+                return Failure {
+                    error: CallError::Rejected(reason.into()),
+                    outcome: HandlerOutcome::Handled,
+                };
             }
             Interrupted::TimedOut(_) => format!("{reason} ({})", self.limit_of(handler_kind).name),
             Interrupted::Panicked(_) | Interrupted::Restarted => reason.to_string(),
@@ -181,6 +193,8 @@ fn suspended(handler_kind: HandlerKind, err: &Suspension) -> Failure {
     match (handler_kind, err) {
         (HandlerKind::Start, _) => refused(format!("the entity is not activated: {err}")).into(),
         (_, Suspension::SameCode(_)) => refused(err.to_string()).into(),
-        (_, Suspension::Culprit(_)) => Failure { error: refused(err.to_string()), outcome: HandlerOutcome::Blocked },
+        (_, Suspension::Culprit(_)) => {
+            Failure { error: refused(err.to_string()), outcome: HandlerOutcome::Blocked }
+        }
     }
 }

@@ -21,7 +21,7 @@ use super::reminder_windows::Fetched;
 use super::unreadable::UnreadableEntities;
 use crate::alarm::Alarm;
 use crate::call_chain;
-use crate::calls::delivery::{PendingReply, Delivery};
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::table::{Table, TableError};
 
 /// Number of records that one job reads. They share one hand-off to a reader thread.
@@ -144,8 +144,10 @@ impl Reads {
             self.start_then(
                 move |_| bodies.into_iter().map(respond).collect(),
                 |replies: Vec<Reply>| {
-                    let responses =
-                        group.into_iter().zip(replies).map(|(delivery, reply)| PendingReply { delivery, reply });
+                    let responses = group
+                        .into_iter()
+                        .zip(replies)
+                        .map(|(delivery, reply)| PendingReply { delivery, reply });
                     Finished::Answers(responses.collect())
                 },
             );

@@ -26,7 +26,7 @@ use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{HandlerKind, ActorName};
+use tumen_core::supervision::{ActorName, HandlerKind};
 use tumen_core::table::Part;
 
 use super::index_queries::respond_if_matching;
@@ -37,7 +37,7 @@ use crate::calls::{
 use crate::codec;
 use crate::entities::kind::{EntityKinds, EntityType};
 use crate::entities::replies::{PAGE_LEN_MAX, encode_reply, malformed};
-use crate::supervision::{Count, Fault, ActorTracker, Panic, catch_panic};
+use crate::supervision::{ActorTracker, Count, Fault, Panic, catch_panic};
 use crate::table::{self, Table, TableError};
 use crate::usage::Receiver;
 
@@ -121,13 +121,15 @@ impl EntityStore {
 
         let usage = actor_tracker.map(ActorTracker::usage);
         let sample = usage.and_then(|usage| usage.sample(handler_kind));
-        let answered =
-            match actor_tracker.and_then(ActorTracker::injector).and_then(|inject| inject(&entity(), handler_kind)) {
-                Some(Fault::Panic(reason)) => Err(Panic(reason)),
-                Some(Fault::Fail(reason)) => Ok(Err(CallError::Rejected(reason.into()))),
-                // A synchronous query can't wait.
-                Some(Fault::Wait(_)) | None => catch_panic(|| changes::of_query(noted)),
-            };
+        let answered = match actor_tracker
+            .and_then(ActorTracker::injector)
+            .and_then(|inject| inject(&entity(), handler_kind))
+        {
+            Some(Fault::Panic(reason)) => Err(Panic(reason)),
+            Some(Fault::Fail(reason)) => Ok(Err(CallError::Rejected(reason.into()))),
+            // A synchronous query can't wait.
+            Some(Fault::Wait(_)) | None => catch_panic(|| changes::of_query(noted)),
+        };
         if let Some((usage, sample)) = usage.zip(sample) {
             let receiver =
                 Receiver { actor: self.worker.as_deref(), entity: Some(query.id), method: handler_kind };
@@ -138,7 +140,10 @@ impl EntityStore {
             let reason = format!("it panicked: {panic}");
             if let Some(actor_tracker) = actor_tracker {
                 actor_tracker.count(&entity(), Count::Panic);
-                actor_tracker.record_failure(&entity(), &format!("in {}, {reason}", actor_tracker.describe(handler_kind)));
+                actor_tracker.record_failure(
+                    &entity(),
+                    &format!("in {}, {reason}", actor_tracker.describe(handler_kind)),
+                );
             }
             Err(CallError::WorkerFailed(reason.into()))
         })

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tumen_core::entities::messages::{BudgetUse, MESSAGE_OVERHEAD, DurableMessage};
+use tumen_core::entities::messages::{BudgetUse, DurableMessage, MESSAGE_OVERHEAD};
 use tumen_core::wire::stable_hash;
 
 /// While less than `limit / ANONYMOUS_PART` is used, a message is counted only in the total, which takes no lock.
@@ -80,8 +80,10 @@ impl MessageBudget {
         {
             // An entity's messages to itself aren't charged to it as a sender, so that they can't keep its handlers
             // from sending.
-            time_slices = DurableMessage::decode(&message)
-                .map(|DurableMessage { from, to, name, .. }| shares_of(if from == to { "" } else { from }, name));
+            time_slices =
+                DurableMessage::decode(&message).map(|DurableMessage { from, to, name, .. }| {
+                    shares_of(if from == to { "" } else { from }, name)
+                });
         }
 
         if let Some(time_slices) = time_slices {

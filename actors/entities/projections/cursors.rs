@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::effects::{Effect, History, PREFIX, EffectProgress, receiver};
-use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MARKS, Moves, MessageLocation};
+use tumen_core::entities::effects::{Effect, EffectProgress, History, PREFIX, receiver};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MARKS, MessageLocation, Moves};
 use tumen_core::entities::projections::{
     CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Registration, Unread, is_projection,
     next_position, owed_collection,
@@ -275,7 +275,8 @@ pub(crate) fn skipping(
         Some(Unread { change: Change::Event(event), .. }) => event.clone(),
         _ => Bytes::new(),
     };
-    let dead = DurableMessage { cause: &effect.progress.error, since: partition.unix(), body: &body, ..message };
+    let dead =
+        DurableMessage { cause: &effect.progress.error, since: partition.unix(), body: &body, ..message };
     let mut moves = advancing(partition, messages, effect, batch.delivered(1));
     moves.added.push((MessageLocation::Dead, dead.encode()));
     Ok(Some(moves))
@@ -326,7 +327,8 @@ pub(crate) fn log_abandoned(
 /// effects that were removed in the meantime.
 pub(crate) fn refresh(messages: &MessageStore, moves: &mut Moves) {
     moves.rewritten.retain_mut(|(_, number, bytes)| {
-        let Some(planned) = DurableMessage::decode(bytes).filter(|message| is_projection(message.name)) else {
+        let Some(planned) = DurableMessage::decode(bytes).filter(|message| is_projection(message.name))
+        else {
             return true;
         };
         let ledger = messages.shared.effects();

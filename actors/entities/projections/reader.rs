@@ -62,7 +62,8 @@ impl Reader {
         for store_id in self.cursor.held.split_inclusive(|held| held.version.is_some()) {
             match store_id.last() {
                 Some(deletion)
-                    if deletion.version.is_some_and(|it| it != self.info.version) && !self.can_read(store_id) =>
+                    if deletion.version.is_some_and(|it| it != self.info.version)
+                        && !self.can_read(store_id) =>
                 {
                     changes.push(Unread { change: Change::DeletedAfterGap, ..deletion.clone() });
                 }

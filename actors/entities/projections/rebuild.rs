@@ -24,8 +24,8 @@ use crate::entities::indexes::rounds::{ROUND_COUNT, next_entities};
 use crate::entities::messages::store::{MOVED_LEN, MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::partition::background::{Purpose, take_turn};
-use crate::table::{Table, TableError};
 use crate::maintenance_timer;
+use crate::table::{Table, TableError};
 
 /// No round begins while a projection has this many rebuilds in the partition.
 const CURSORS_MAX: usize = 1024;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::effects::Effect;
-use tumen_core::entities::messages::{DurableMessage, MARKS, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MARKS, MessageLocation, Moves};
 use tumen_core::entities::projections::{
     Cursor, Lag, ProjectionInfo, REGISTRATIONS, REMOVED_KEPT_FOR, Registration, is_projection,
     owed_collection,
@@ -312,7 +312,9 @@ pub(crate) fn restore_cursor(
     moves: &mut Moves,
 ) -> bool {
     let mut found = None;
-    collections::decode_items(change, |collection, row| found = (collection == MessageLocation::INBOX).then_some(row));
+    collections::decode_items(change, |collection, row| {
+        found = (collection == MessageLocation::INBOX).then_some(row)
+    });
     let message = found.as_ref().and_then(|row| DurableMessage::decode(row.value()));
     let Some(message) = message.filter(|it| is_projection(it.name) && !it.from.is_empty()) else {
         return false;

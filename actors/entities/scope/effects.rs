@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use tumen_core::cluster::deploys::format::needs_upgrade;
-use tumen_core::entities::effects::{Cancellation, Emission, History, EffectProgress, STARTER_DELETED, id_of};
+use tumen_core::entities::effects::{
+    Cancellation, EffectProgress, Emission, History, STARTER_DELETED, id_of,
+};
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
@@ -89,7 +91,8 @@ impl EntityScope {
             .collect();
 
         if !cancelled.is_empty() {
-            self.outgoing.add_durable_message(MessageLocation::Inbox, cancellation.encode(self.clock.unix()))?;
+            self.outgoing
+                .add_durable_message(MessageLocation::Inbox, cancellation.encode(self.clock.unix()))?;
         }
         Ok(cancelled)
     }
@@ -117,8 +120,9 @@ impl EntityScope {
 
     fn new_effects(&self) -> impl DoubleEndedIterator<Item = DurableMessage<'_>> {
         let messages = self.outgoing.produced.iter().flat_map(|produced| &produced.letters);
-        let effects =
-            messages.filter(|(location, _)| *location == MessageLocation::Inbox).filter_map(|(_, bytes)| DurableMessage::decode(bytes));
+        let effects = messages
+            .filter(|(location, _)| *location == MessageLocation::Inbox)
+            .filter_map(|(_, bytes)| DurableMessage::decode(bytes));
         effects.filter(|message| Cancellation::of(message).is_none())
     }
 

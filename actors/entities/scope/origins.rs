@@ -57,7 +57,8 @@ impl EntityScope {
 
         let collection = if let Some(collection) = self.outgoing.origins {
             let previous = stored?.reminders();
-            let removed = previous.iter().map(|reminder| reminder.name.as_bytes()).filter(|name| !is_set(name));
+            let removed =
+                previous.iter().map(|reminder| reminder.name.as_bytes()).filter(|name| !is_set(name));
             rows.extend(removed.map(Row::deletion));
             collection
         } else {

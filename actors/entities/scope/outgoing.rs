@@ -12,7 +12,7 @@ use tumen_core::entities::effects::Ledger;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{
-    DelayedShares, Fill, DurableMessage, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, MessageLocation,
+    DelayedShares, DurableMessage, Fill, MESSAGE_LEN_MAX, MessageLocation, Outbox, SENT_AT_ONCE_MAX,
 };
 use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
 use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
@@ -154,7 +154,8 @@ impl Outgoing {
     /// Prepares for a handler, which may be consuming a sent message. `origin` is called only if it is needed.
     pub(crate) fn begin(&mut self, message: Option<&[u8]>, origin: impl FnOnce() -> Option<Origin>) {
         self.origin = if self.derives_ids { origin().map(Box::new) } else { None };
-        self.taken = message.and_then(DurableMessage::decode).map(|message| stable_hash(message.name.as_bytes()));
+        self.taken =
+            message.and_then(DurableMessage::decode).map(|message| stable_hash(message.name.as_bytes()));
     }
 
     /// Returns the id for a message that the current handler sends.
@@ -196,7 +197,11 @@ impl Outgoing {
         Ok(produced)
     }
 
-    pub(super) fn add_durable_message(&mut self, location: MessageLocation, message: Bytes) -> Result<(), CallError> {
+    pub(super) fn add_durable_message(
+        &mut self,
+        location: MessageLocation,
+        message: Bytes,
+    ) -> Result<(), CallError> {
         if self.produced.as_ref().is_some_and(|produced| produced.letters.len() >= SENT_AT_ONCE_MAX) {
             return Err(too_much());
         }
@@ -245,7 +250,10 @@ impl EntityScope {
         } else {
             self.outgoing.check_budget(&self.id, posted.name)?;
         }
-        self.outgoing.add_durable_message(due.map_or(MessageLocation::Outbox(target), MessageLocation::Delayed), message)
+        self.outgoing.add_durable_message(
+            due.map_or(MessageLocation::Outbox(target), MessageLocation::Delayed),
+            message,
+        )
     }
 
     /// Returns the id for an effect of the current handler. If the handler has an [`Origin`], `parameters` is called to
@@ -311,7 +319,10 @@ pub(crate) fn seal(
     let due = (!delay.is_zero()).then(|| after(now, delay));
     let since = due.unwrap_or(now);
     let trace = &DurableMessage::trace_text(trace);
-    Ok((due, DurableMessage { to, from, message, name, since, trace, rejection: "", cause, body, id }.encode()))
+    Ok((
+        due,
+        DurableMessage { to, from, message, name, since, trace, rejection: "", cause, body, id }.encode(),
+    ))
 }
 
 /// Rounds up, because `now` is rounded down and a message must not come early.

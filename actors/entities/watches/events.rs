@@ -46,7 +46,8 @@ pub(crate) fn append(
 
     let oldest_kept = id.number().saturating_sub(kept.into()) + 1;
     let is_stored = |number: u64| -> Result<bool, TableError> {
-        Ok((1..=previous_last).contains(&number) && table.item(collection, &EventId::key_of(number))?.is_some())
+        Ok((1..=previous_last).contains(&number)
+            && table.item(collection, &EventId::key_of(number))?.is_some())
     };
     let expired = oldest_kept.saturating_sub(events.len() as u64).max(1)..oldest_kept;
     if is_stored(expired.start - 1)? {

@@ -20,7 +20,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Restart, Supervision};
 
 pub(crate) use self::actor::{Arrival, ChildActor, ChildExit, ChildInbox, ChildMsg};
-pub(crate) use self::control::{ChildControl, NodeDeadline, InstanceOutcome};
+pub(crate) use self::control::{ChildControl, InstanceOutcome, NodeDeadline};
 use crate::calls::body::Input;
 use crate::calls::kept_reply::KeptReply;
 use crate::calls::worker::FunctionIndex;

@@ -8,7 +8,7 @@ use tumen_core::names::{Directory, Name, Reason};
 
 use super::child::actor_name;
 use super::supervision_link::DirectoryAgentMsg;
-use crate::supervision::{Count, ActorTracker, Reported};
+use crate::supervision::{ActorTracker, Count, Reported};
 
 /// Dropping this value withdraws its reports. The directory's next primary makes its own.
 pub(crate) struct ChildTroubles {
@@ -49,16 +49,18 @@ impl ChildTroubles {
     /// Counts a committed change. `directory` does not contain it yet.
     pub(crate) fn count(&self, directory: &Directory, change: &Change) {
         let (name, claim_number, count) = match change {
-            Change::Unassigned { name, claim_number, reason: Reason::Crashed(_) | Reason::Normal, .. } => {
-                (name, claim_number, Count::Restart)
-            }
+            Change::Unassigned {
+                name, claim_number, reason: Reason::Crashed(_) | Reason::Normal, ..
+            } => (name, claim_number, Count::Restart),
             Change::Released { name, claim_number, reason: Reason::GivenUp(reason) } => {
                 tracing::error!(%name, error = reason, "child permanently failed, it does not run until it is started again");
                 (name, claim_number, Count::GiveUp)
             }
             _ => return,
         };
-        if let Some(child) = directory.get(name).filter(|it| it.number == *claim_number).and_then(|it| it.child()) {
+        if let Some(child) =
+            directory.get(name).filter(|it| it.number == *claim_number).and_then(|it| it.child())
+        {
             self.actor_tracker.count(&actor_name(name, &child.spec), count);
         }
     }

@@ -106,7 +106,9 @@ fn len_of(report: &NodeReport) -> usize {
             name(of) + reason + handover_state.as_ref().map_or(0, Bytes::len)
         }
         NodeReport::Restarted { name: of, handover_state, .. } => name(of) + handover_state.len(),
-        NodeReport::Refused { name: of, reason, handover_state, .. } => name(of) + reason.len() + handover_state.len(),
+        NodeReport::Refused { name: of, reason, handover_state, .. } => {
+            name(of) + reason.len() + handover_state.len()
+        }
         NodeReport::Pauses { kind, .. } => 64 + kind.as_str().len(),
         NodeReport::Audited => 16,
     }

@@ -24,7 +24,7 @@ use tumen_core::cluster::membership::member::child_kinds_of;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::Directory;
-use tumen_core::names::children::commands::{Config, Action, MemberFacts, StartCommands};
+use tumen_core::names::children::commands::{Action, Config, MemberFacts, StartCommands};
 use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::names::children::running_children::CommandBatch;
 use tumen_core::names::registry::directory::Change;
@@ -43,7 +43,7 @@ use crate::names::delivery::messenger::Messenger;
 use crate::names::registry::directory_worker::{encode_body, log_message};
 use crate::names::registry::table::{NameTable, Step};
 use crate::partitions::{Router, WorkerTable};
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Number of steps (committed log entries) that can wait for the agent. If the agent falls further behind, it restarts
 /// from the directory's current contents.

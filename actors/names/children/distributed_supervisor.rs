@@ -28,7 +28,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::names::children::running_children::{
-    ChildCommand, ChildStartError, CommandBatch, Action, InstanceId, NodeReport, RunningChildren,
+    Action, ChildCommand, ChildStartError, CommandBatch, InstanceId, NodeReport, RunningChildren,
 };
 use tumen_core::names::{Name, Reason, Specification, directory_of};
 use tumen_core::partitions::fence::Fence;
@@ -36,20 +36,20 @@ use tumen_core::supervision::Exit;
 
 use self::child_tasks::ChildTasks;
 use super::child::{
-    ChildActor, ChildControl, ChildFactory, ChildInbox, ChildKinds, ChildMsg, ChildStartInfo, NodeDeadline,
-    InstanceOutcome, actor_name,
+    ChildActor, ChildControl, ChildFactory, ChildInbox, ChildKinds, ChildMsg, ChildStartInfo,
+    InstanceOutcome, NodeDeadline, actor_name,
 };
 use super::child_reports::ReportSender;
 use super::directory_agent::{DirectoryAgent, SupervisionContext};
 use super::supervision_link::{DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink};
 use crate::actor_port::ActorPort;
 use crate::calls::inbox;
+use crate::maintenance_timer;
 use crate::names::registry::local_actors::{LocalActor, LocalActors};
 use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::supervision::StopSignal;
 use crate::task;
 use crate::tasks::Tasks;
-use crate::maintenance_timer;
 
 /// Interval at which unacknowledged messages are resent.
 const RESEND_EVERY: Duration = Duration::from_millis(500);
@@ -730,7 +730,9 @@ impl Actor for DistributedSupervisor {
             }
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
                 let exit = match reason.as_deref() {
-                    Some(cause @ ("killed" | "actor_task_cancelled")) => Exit::Failed(format!("it was {cause}")),
+                    Some(cause @ ("killed" | "actor_task_cancelled")) => {
+                        Exit::Failed(format!("it was {cause}"))
+                    }
                     Some(_) | None => Exit::Normal,
                 };
                 self.handle_agent_exited(&myself, state, actor.get_id(), exit);

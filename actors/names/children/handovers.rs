@@ -22,7 +22,7 @@ use tumen_core::supervision::{ActorName, Trouble};
 
 use crate::names::registry::directory_client::DirectoryClient;
 use crate::names::registry::peer_requests::{KeptHandover, PeerReply, PeerRequest, PeerRequests};
-use crate::supervision::{Count, ActorTracker};
+use crate::supervision::{ActorTracker, Count};
 use crate::task;
 
 /// Maximum number of concurrent fetches, each with one piece in flight. They share the data lane with calls.
@@ -42,7 +42,11 @@ pub(crate) struct Handovers {
 }
 
 impl Handovers {
-    pub(crate) fn new(peers: PeerRequests, directories: DirectoryClient, actor_tracker: ActorTracker) -> Self {
+    pub(crate) fn new(
+        peers: PeerRequests,
+        directories: DirectoryClient,
+        actor_tracker: ActorTracker,
+    ) -> Self {
         Self { peers, directories, actor_tracker, fetches: Semaphore::new(FETCHES_MAX) }
     }
 

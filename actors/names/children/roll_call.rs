@@ -13,7 +13,7 @@ use tumen_core::partitions::fence::Fence;
 
 use crate::names::registry::directory_client::DirectoryClient;
 use crate::names::registry::peer_requests::{PeerReply, PeerRequest, PeerRequests};
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const REOPEN_WITHIN: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use tumen_core::ids::NodeName;
 use tumen_core::names::children::ending::{self, Cause};
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::{
-    Action, DEPTH_MAX, Forest, Link, TreeCommand, Phase, Record, Rules, ClaimStage,
+    Action, ClaimStage, DEPTH_MAX, Forest, Link, Phase, Record, Rules, TreeCommand,
 };
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::registry::request::Request;

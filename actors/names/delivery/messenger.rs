@@ -72,7 +72,7 @@ use crate::names::registry::local_actors::{LocalActors, MailboxPermit};
 use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::names::registry::table::NameTable;
 use crate::opaque::Opaque;
-use crate::overload::queue_budget::{QueueStep, QueueLoad};
+use crate::overload::queue_budget::{QueueLoad, QueueStep};
 use crate::partitions::Router;
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
@@ -155,7 +155,11 @@ impl Messenger {
     ) -> Self {
         let transport = supervision.transport.clone();
         let shared = MessengerParts {
-            links: Links::new(transport.clone(), clock, Arc::clone(lease_guard.actor_tracker().queue_budget())),
+            links: Links::new(
+                transport.clone(),
+                clock,
+                Arc::clone(lease_guard.actor_tracker().queue_budget()),
+            ),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             timer: SharedTimer::new(transport.control_runtime()),
             call_ids: CallIds::new(&supervision.me, lease_guard.actor_tracker(), &transport),
@@ -385,7 +389,9 @@ impl Messenger {
         if route.is_some() {
             self.dispatch(to.name, route, item);
         } else {
-            if !item.charge(&self.shared.without_queue, self.shared.lease_guard.actor_tracker().queue_budget()) {
+            if !item
+                .charge(&self.shared.without_queue, self.shared.lease_guard.actor_tracker().queue_budget())
+            {
                 return Err(NameFailure::QueueFull(to.name.clone()));
             }
             self.spawn_resend(to.name, vec![item]);
@@ -447,8 +453,10 @@ impl Messenger {
         within: Duration,
     ) -> Result<(), CallError> {
         check_len(&body)?;
-        let receipt =
-            CastReceipt::new(self.shared.lease_guard.actor_tracker().clone(), Arc::new(hosted_receiver(holder)));
+        let receipt = CastReceipt::new(
+            self.shared.lease_guard.actor_tracker().clone(),
+            Arc::new(hosted_receiver(holder)),
+        );
         let of_result = Arc::clone(&receipt);
         let on_end = move |AttemptResult { reply, cause }| {
             if let Err(err) = reply {
@@ -479,7 +487,8 @@ impl Messenger {
         match way {
             Way::Local => {
                 let Parcel { message, body, deadline, is_cast } = parcel;
-                let callback = Box::new(|outcome: AttemptOutcome| on_end(AttemptResult::of(outcome.into_reply())));
+                let callback =
+                    Box::new(|outcome: AttemptOutcome| on_end(AttemptResult::of(outcome.into_reply())));
                 let now = Instant::now();
                 let mut delivery = if is_cast {
                     Delivery::cast(message, body, now, callback)
@@ -622,7 +631,12 @@ impl Messenger {
 
     /// Reserves a place in the mailbox of an actor on this node.
     #[inline]
-    fn admit(&self, actor: u64, entry: QueueStep, delivery: &mut Delivery) -> Result<MailboxPermit, CallError> {
+    fn admit(
+        &self,
+        actor: u64,
+        entry: QueueStep,
+        delivery: &mut Delivery,
+    ) -> Result<MailboxPermit, CallError> {
         let MessengerParts { actors, lease_guard, .. }: &MessengerParts = &self.shared;
         let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
         let admitted = actors.admit(actor, deadline, entry, delivery.body.len(), lease_guard);
@@ -793,7 +807,12 @@ impl Messenger {
     }
 
     /// Queues a message again, or passes the result of the attempt to the sender.
-    fn handle_ending(&self, in_flight: InFlight, item: NameMessage, AttemptResult { reply, cause }: AttemptResult) {
+    fn handle_ending(
+        &self,
+        in_flight: InFlight,
+        item: NameMessage,
+        AttemptResult { reply, cause }: AttemptResult,
+    ) {
         let reply = match reply {
             // The sender was told that this cast is queued, so it stays queued. Calls aren't retried, because that
             // would add to the overload.

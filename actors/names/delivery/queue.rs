@@ -31,7 +31,7 @@ pub(crate) use self::route::{LocalRoute, RoutedQueue};
 use super::messenger::dropped::{CastReceipt, DropReason};
 use crate::caller::CallId;
 use crate::names::failure::{NameFailure, WAITING_ON_NODE_MAX};
-use crate::overload::queue_budget::{Charge, QueueStep, QueueBudget, QueueLoad, queued_size};
+use crate::overload::queue_budget::{Charge, QueueBudget, QueueLoad, QueueStep, queued_size};
 use crate::partitions::router::CallOptions;
 
 /// Reason why a queue is closed.

@@ -19,9 +19,9 @@ use tumen_core::ids::{ClusterId, GroupId, NodeBoot, PartitionId};
 use super::partial_directory::{AssemblyResult, EncodedStep, PartialDirectory};
 use super::peer_requests::{PeerReply, PeerRequest, PeerRequests};
 use super::table::{NameTable, Step};
+use crate::maintenance_timer;
 use crate::partitions::Router;
 use crate::task;
-use crate::maintenance_timer;
 
 /// Delay after a failed request.
 const RETRY_AFTER: Duration = Duration::from_millis(50);

@@ -7,7 +7,7 @@ use tumen_core::names::registry::directory::DirectoryEvent;
 use tumen_core::names::{Claim, Directory, FencingToken, Meta, Name};
 use tumen_core::partitions::identity::LogPosition;
 
-use super::table::{Mark, Part, DirectoryProgress, Step};
+use super::table::{DirectoryProgress, Mark, Part, Step};
 
 /// One step of a directory, for a node without a replica.
 #[derive(Debug, Serialize, Deserialize)]

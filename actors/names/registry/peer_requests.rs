@@ -33,14 +33,14 @@ use tumen_core::supervision::ActorName;
 use super::local_actors::LocalActors;
 use super::partial_directory::{EncodedPart, EncodedStep};
 use super::pending_reclaims::PendingReclaims;
-use super::table::{Mark, NameTable, DirectoryProgress};
+use super::table::{DirectoryProgress, Mark, NameTable};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
+use crate::maintenance_timer;
 use crate::names::children::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 use crate::names::failure::NameFailure;
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
-use crate::maintenance_timer;
 
 /// Maximum time for which the receiver keeps a request open.
 const HOLD_MAX: Duration = Duration::from_secs(5);
@@ -77,7 +77,12 @@ pub(crate) enum PeerRequest {
     /// Requests the children that have long work in progress. Needs `Feature::OptionalMoves`.
     BusyChildren,
     /// Requests a piece of the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
-    Handed { name: Name, #[serde(rename = "number")] claim_number: FencingToken, from: usize },
+    Handed {
+        name: Name,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
+        from: usize,
+    },
     /// Requests the kinds of which that node has recently lost a handover. Needs `Feature::OptionalMoves`.
     LostHandovers,
 }

@@ -49,7 +49,7 @@ pub(crate) use self::watchers::NameWatch;
 use self::watchers::Watchers;
 use crate::names::delivery::queue::CloseReason;
 use crate::watch;
-pub use part::{Mark, Part, DirectoryProgress};
+pub use part::{DirectoryProgress, Mark, Part};
 
 /// Number of events that are kept for a slow listener.
 const EVENTS_MAX: usize = 8192;
@@ -229,7 +229,11 @@ impl NameTable {
     }
 
     /// Returns the holder of a name if its claim is newer than this one.
-    pub(crate) fn newer_holder(&self, name: &Name, claim_number: FencingToken) -> Option<Option<ActorAddress>> {
+    pub(crate) fn newer_holder(
+        &self,
+        name: &Name,
+        claim_number: FencingToken,
+    ) -> Option<Option<ActorAddress>> {
         self.read(directory_of(name), |shard| {
             let entry = shard.entries.get(name).filter(|entry| entry.number > claim_number)?;
             Some(entry.claim().holder().cloned())

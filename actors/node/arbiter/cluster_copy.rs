@@ -61,7 +61,9 @@ impl CopyClient {
     /// Returns why the copy keeps this node from taking over.
     pub(crate) fn obstacle(&self) -> Option<String> {
         let reason = self.obstacle.lock().clone()?;
-        Some(format!("this node does not take over until it has the arbiter's copy of the children: {reason}"))
+        Some(format!(
+            "this node does not take over until it has the arbiter's copy of the children: {reason}"
+        ))
     }
 
     /// Returns whether an operator has to let this node begin without the copy.

@@ -131,7 +131,11 @@ fn replication_config(settings: &Settings, budget: MemoryBudget) -> replication:
 
 /// Creates the part that bootstraps a cluster, if this node may do so. `previous` lists the members that the node last
 /// knew.
-pub(super) fn founder(settings: &Settings, was_interrupted: bool, previous: &[KnownMember]) -> Option<Founder> {
+pub(super) fn founder(
+    settings: &Settings,
+    was_interrupted: bool,
+    previous: &[KnownMember],
+) -> Option<Founder> {
     if !settings.may_bootstrap {
         return None;
     }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tumen_core::cluster::configuration::{
     CatchUp, Change, Configuration, ExpectedVersion, Followed, Invalid, Json, Key, Refused, Write, Written,
 };
-use tumen_core::cluster::consensus::control::{Command, ControlState, CommandOutcome};
+use tumen_core::cluster::consensus::control::{Command, CommandOutcome, ControlState};
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{ClusterId, ConfigVersion, NodeName};
 use tumen_core::partitions::request;

@@ -24,7 +24,7 @@ use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::cluster::topics::Topic;
-use tumen_core::ids::{StoreId, NodeBoot, NodeName, Version};
+use tumen_core::ids::{NodeBoot, NodeName, StoreId, Version};
 
 use super::raft_node::RaftNode;
 use crate::actor_port::ActorPort;
@@ -33,13 +33,13 @@ use crate::cluster::consensus::{self, Leadership};
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::cluster::pubsub::Hub;
 use crate::codec;
+use crate::maintenance_timer;
 use crate::node::lifecycle::{Lifecycle, StartError};
 use crate::node::membership::cluster_view::ClusterView;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::store::Store;
 use crate::transport::{self, Channel, Transport};
-use crate::maintenance_timer;
 
 /// Interval between a leader's checks of the voters.
 const CHECK_VOTERS_EVERY: Duration = Duration::from_millis(100);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::raft_node::CurrentRaftNode;
 use crate::store::StoreError;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Time from the node's start, which checks the file too, to the first pass.
 const FIRST_AFTER: Duration = Duration::from_secs(60);

@@ -11,9 +11,9 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
+use crate::maintenance_timer;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::maintenance_timer;
 
 const LOG_TARGET: &str = "tumen_actors::node::format_switch";
 

@@ -18,9 +18,9 @@ use tumen_core::supervision::TroubleReport;
 use super::retained_report::RetainedReport;
 use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
+use crate::maintenance_timer;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::supervision::{ActorTracker, PauseWatch, Watchdog};
-use crate::maintenance_timer;
 use crate::usage::ThreadMeter;
 
 /// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.

@@ -15,8 +15,8 @@ use tumen_core::ids::NodeBoot;
 use super::retained_report::RetainedReport;
 use crate::calls::outcomes::CallOutcomes;
 use crate::cluster::pubsub::Hub;
-use crate::node::membership::cluster_view::ClusterView;
 use crate::maintenance_timer;
+use crate::node::membership::cluster_view::ClusterView;
 
 /// A report whose numbers change is published again after this many rounds.
 const REFRESH_ROUNDS: u32 = 6;

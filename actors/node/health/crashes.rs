@@ -13,16 +13,16 @@ use tumen_core::cluster::membership::gossip::Liveness;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::crashes::{Finding, OwnedWork, Suspension, Verdicts, fingerprint};
 use tumen_core::ids::NodeBoot;
-use tumen_core::supervision::{HandlerKind, ActorName, Trouble};
+use tumen_core::supervision::{ActorName, HandlerKind, Trouble};
 
 use self::presence::LostVotes;
 use crate::crashes::{AttemptsFile, Crashes, Process};
+use crate::maintenance_timer;
 use crate::node::configuration::settings::Settings;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::supervision::{ActorTracker, Reported};
 use crate::transport::Event;
-use crate::maintenance_timer;
 
 /// Interval of the checks while the node is alert.
 const TICK: Duration = Duration::from_millis(100);

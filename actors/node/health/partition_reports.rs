@@ -46,10 +46,10 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::health_monitor::HealthInputs;
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
+use crate::maintenance_timer;
 use crate::node::membership::cluster_view::{ClusterView, LostPartitions};
 use crate::replication::Replication;
 use crate::restore_pause::RestorePause;
-use crate::maintenance_timer;
 
 /// Interval between checks for lost partitions, and for unreadable replicas.
 const CHECK_EVERY: Duration = Duration::from_millis(250);

@@ -16,10 +16,10 @@ use tumen_core::ids::Version;
 
 use super::link_reports::LinkReports;
 use crate::cluster::consensus;
+use crate::maintenance_timer;
 use crate::node::arbiter::outage;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::maintenance_timer;
 
 /// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
 const CHECK_CONNECTIVITY_EVERY: Duration = Duration::from_millis(100);

@@ -19,10 +19,10 @@ use tumen_core::supervision::{FailingWork, Sharing};
 use super::retained_report::RetainedReport;
 use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
+use crate::maintenance_timer;
 use crate::names::NameTable;
 use crate::node::membership::cluster_view::ClusterView;
-use crate::supervision::{KindUpdate, ActorTracker};
-use crate::maintenance_timer;
+use crate::supervision::{ActorTracker, KindUpdate};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of entries in one report. Each takes up to 8 KiB, and a topic's message is limited to 1 MiB.

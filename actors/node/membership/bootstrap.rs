@@ -27,7 +27,7 @@ use tumen_core::UnixMillis;
 use tumen_core::cluster::backup::restore::Restore;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::consensus::control;
-use tumen_core::cluster::membership::bootstrap::{CHECK_INTERVAL_MS, BootstrapAction};
+use tumen_core::cluster::membership::bootstrap::{BootstrapAction, CHECK_INTERVAL_MS};
 use tumen_core::cluster::membership::greeting::{ClusterSummary, Greeting, MeetingOutcome};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Generation, Kind, NodeBoot, PartitionId, Version};

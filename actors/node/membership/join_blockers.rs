@@ -111,7 +111,16 @@ impl ClusterAdmission {
     ) -> Self {
         let seed_rejections = Mutex::new(SeedRejections::new(seeds));
         let last_rival = Mutex::default();
-        Self { clock, identity, founder, members_store, crash_detection, loopback, seed_rejections, last_rival }
+        Self {
+            clock,
+            identity,
+            founder,
+            members_store,
+            crash_detection,
+            loopback,
+            seed_rejections,
+            last_rival,
+        }
     }
 
     /// Records that no node of this cluster's name listens at an address. If that proves a crash, the process that listened

@@ -28,10 +28,10 @@ use tumen_core::ids::{ClusterId, Epoch, GroupId, NodeBoot, PartitionId, Version}
 use super::bootstrap;
 use super::sides::PreviousSide;
 use crate::clock;
+use crate::maintenance_timer;
 use crate::node::consensus::raft_events;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::maintenance_timer;
 
 /// Number of checks after which this node sends its side to every peer again.
 const ANNOUNCE_AGAIN_CHECKS: u32 = 10;

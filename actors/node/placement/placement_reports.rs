@@ -17,7 +17,9 @@ use tumen_core::cluster::deploys::programs::{PartitionKind, Programs};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::{Member, Status};
 use tumen_core::cluster::membership::start_marks::Mark;
-use tumen_core::cluster::placement::failed_starts::{FailedStarts, FailedStartsReport, Reports, Whereabouts, WorkerId};
+use tumen_core::cluster::placement::failed_starts::{
+    FailedStarts, FailedStartsReport, Reports, Whereabouts, WorkerId,
+};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::{GroupId, Kind, NodeBoot, PartitionId, Version};

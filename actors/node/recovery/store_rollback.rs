@@ -35,13 +35,13 @@ use crate::cluster::LeaseGuard;
 use crate::cluster::pubsub::{Hub, TopicEvent};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
+use crate::maintenance_timer;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::lifecycle::Lifecycle;
 use crate::replication::Replication;
 use crate::store::{self, Batch, Keyspace, Store};
 use crate::task;
 use crate::transport;
-use crate::maintenance_timer;
 
 /// Interval between the announcements of a node's marks, if its stores were written.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
@@ -261,7 +261,8 @@ impl RollbackDetector {
         }
 
         let reason = "the votes are older than other nodes remember";
-        let aside = match raft_store.path().map(|file| store::set_aside::move_votes(file, reason)).transpose() {
+        let aside = match raft_store.path().map(|file| store::set_aside::move_votes(file, reason)).transpose()
+        {
             Ok(aside) => aside,
             Err(error) => {
                 return self.lifecycle.fail(format!("outdated votes cannot be set aside: {error}")).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::replication::capacity::{
-    Budget, ByteSize, CHECK_EVERY, Level, Remedies, ResourceReport, Resource, Shortages, TableLens,
+    Budget, ByteSize, CHECK_EVERY, Level, Remedies, Resource, ResourceReport, Shortages, TableLens,
 };
 use tumen_core::entities::messages::BudgetUse;
 use tumen_core::ids::{NodeBoot, NodeName};
@@ -22,7 +22,7 @@ use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::overload::capacity::{Meter, Usage};
 use crate::replication::Replication;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Interval between two measurements while every resource has more than `AMPLE` bytes to spare.
 const AMPLE_CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -19,13 +19,13 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
+use crate::maintenance_timer;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::replication::Replication;
 use crate::transport::Transport;
-use crate::maintenance_timer;
 
 /// Deadline for a successor to lead.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);

@@ -7,10 +7,10 @@ use futures_util::{StreamExt, stream};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::ids::PartitionId;
 
+use crate::maintenance_timer;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::replication::Replication;
-use crate::maintenance_timer;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Replicas that the snapshot still counts are queried only once in this many checks. Their replacement may complete

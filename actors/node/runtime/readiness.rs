@@ -98,7 +98,8 @@ impl Runtime {
                 .lease
                 .refusal()
                 .map_or_else(|| "no leader has answered yet".to_owned(), |reason| reason.to_string());
-            recovering::recovery_hint(parts).map_or_else(|| reason.clone(), |hint| format!("{reason}; {hint}"))
+            recovering::recovery_hint(parts)
+                .map_or_else(|| reason.clone(), |hint| format!("{reason}; {hint}"))
         };
 
         if parts.lifecycle.is_ending_tasks() {
@@ -111,7 +112,8 @@ impl Runtime {
             let reason = || if is_new { "this node is not in a cluster yet".to_owned() } else { rejection() };
             // A node finds its cluster through the arbiter, so a failure there explains why it meets nobody.
             let obstacle = parts.arbitration.as_ref().and_then(|it| it.failure());
-            let obstacle = obstacle.or_else(|| parts.admission.bootstrap_obstacle()).or_else(arbiter_obstacle);
+            let obstacle =
+                obstacle.or_else(|| parts.admission.bootstrap_obstacle()).or_else(arbiter_obstacle);
             return Err(NotReady::NoPlan(obstacle.unwrap_or_else(reason)));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {

@@ -80,7 +80,8 @@ impl Meter {
 
         // A node whose limit was lowered below its files could otherwise never merge them.
         self.least_used = self.least_used.min(used);
-        let ceiling = self.settings.disk_limit.map(|limit| limit.max(self.least_used + needs.working_capacity()));
+        let ceiling =
+            self.settings.disk_limit.map(|limit| limit.max(self.least_used + needs.working_capacity()));
 
         Some(DiskUsage {
             used: used + kept,

@@ -539,7 +539,8 @@ impl BatchContext {
     #[cold]
     fn handle_interrupted(&mut self, reason: Interrupted) -> CallError {
         let error = reason.call_error();
-        self.failure = Some(reason).filter(|reason| !matches!(reason, Interrupted::Failed(_) | Interrupted::Refused));
+        self.failure =
+            Some(reason).filter(|reason| !matches!(reason, Interrupted::Failed(_) | Interrupted::Refused));
         error
     }
 

@@ -78,7 +78,8 @@ impl PartitionWorker {
     /// Returns whether [`Self::advance`] may have anything to do.
     #[inline]
     pub(super) fn must_advance(&self, state: &PartitionWorkerState) -> bool {
-        !matches!(state.instance_state, InstanceState::Running { .. }) || self.lease_guard.restore_pause().blocks_calls()
+        !matches!(state.instance_state, InstanceState::Running { .. })
+            || self.lease_guard.restore_pause().blocks_calls()
     }
 
     /// Takes all steps that are due.
@@ -272,7 +273,8 @@ impl PartitionWorker {
     }
 
     fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, reason: &str) {
-        let reported = self.supervised.actor_tracker().report(self.supervised.actor().clone(), trouble, reason);
+        let reported =
+            self.supervised.actor_tracker().report(self.supervised.actor().clone(), trouble, reason);
         state.failures.reported.replace(reported);
     }
 
@@ -313,7 +315,10 @@ impl PartitionWorker {
     /// Runs the `hand_over` hook, logs what it commits, and stops the instance. The partition moves even if this fails.
     pub(super) async fn hand_over(&self, state: &mut PartitionWorkerState) {
         let is_writable = state.log.is_some() && !self.lease_guard.restore_pause().blocks_calls();
-        if is_writable && matches!(state.instance_state, InstanceState::Running { .. }) && !self.supervised.is_replaced() {
+        if is_writable
+            && matches!(state.instance_state, InstanceState::Running { .. })
+            && !self.supervised.is_replaced()
+        {
             let worker = &mut state.worker;
             // The watchdog logs an interruption.
             drop(self.supervised.run(HandlerKind::HandOver, pin!(async { worker.hand_over().await })).await);
@@ -335,7 +340,9 @@ impl PartitionWorker {
             let worker = &mut state.worker;
             let tasks = &state.tasks;
             drop(
-                self.supervised.run(HandlerKind::Stop, pin!(tasks.stop_after(async { worker.stop().await }))).await,
+                self.supervised
+                    .run(HandlerKind::Stop, pin!(tasks.stop_after(async { worker.stop().await })))
+                    .await,
             );
         }
         drop_instance(state);

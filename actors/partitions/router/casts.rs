@@ -44,7 +44,7 @@ use crate::caller::changes;
 use crate::calls::body::{Body, PlainBody};
 use crate::calls::cast_bursts::release_in_long_burst;
 use crate::calls::drop_reason::DropReason;
-use crate::overload::queue_budget::{QueueStep, QueueBudget, queued_size};
+use crate::overload::queue_budget::{QueueBudget, QueueStep, queued_size};
 use crate::transport::Deadline;
 use crate::usage::Limit;
 

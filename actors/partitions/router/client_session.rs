@@ -31,7 +31,7 @@ use tumen_core::partitions::request::{CallError, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::SessionLimits;
 use tumen_core::partitions::session::client::{
-    Attempt, AttemptFailure, Action, RequestTicket, SessionClient,
+    Action, Attempt, AttemptFailure, RequestTicket, SessionClient,
 };
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::resting::seed_for_casts;
@@ -779,7 +779,10 @@ impl<'a> RequestSlot<'a> {
     }
 
     /// Completes the request with `act`, and returns its error.
-    fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, MonotonicTime) -> Vec<Action>) -> CallError {
+    fn end_request(
+        &mut self,
+        act: impl FnOnce(&mut SessionClient, MonotonicTime) -> Vec<Action>,
+    ) -> CallError {
         let now = self.router.now();
         let mut inner = self.session.inner.lock();
         inner.callers -= usize::from(!std::mem::replace(&mut self.is_ended, true));

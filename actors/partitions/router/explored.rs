@@ -24,7 +24,8 @@ impl Router {
 
         let envelope =
             if [CALL, QUERY].contains(&call.message) { Envelope::decode(&call.body) } else { None };
-        let work = format!("call {}", actor_tracker.message_name(envelope.map_or(call.message, |it| it.message)));
+        let work =
+            format!("call {}", actor_tracker.message_name(envelope.map_or(call.message, |it| it.message)));
         let actor = self.actor_of(call)?;
         if loss == Loss::Request && explorer.loses(Loss::Overload, &actor, &work) {
             return Some(CallError::Overloaded);

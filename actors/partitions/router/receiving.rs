@@ -219,7 +219,8 @@ impl Router {
 /// Returns whether the primary has rejected an attempt without checking its log for an earlier attempt.
 pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
     let CallError::Rejected(failure) = failure else { return false };
-    failure.source.is_none() && matches!(failure.refusal(), Some(RejectReason::NotRunning | RejectReason::NoWorker(_)))
+    failure.source.is_none()
+        && matches!(failure.refusal(), Some(RejectReason::NotRunning | RejectReason::NoWorker(_)))
 }
 
 /// Handles [`ERASE`].

@@ -210,13 +210,14 @@ impl Repairs {
         others.retain(|member| member.info.has(Feature::Supervision));
         for member in others {
             let node = member.name();
-            let reason = match self.peers.ask(node, ReplicaRequest::SetAside(partition), RESPONSE_WITHIN).await {
-                Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
-                Ok(ReplicaRequestReply::SetAside(Err(reason))) => {
-                    format!("on {node}, {reason}; make room there")
-                }
-                Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
-            };
+            let reason =
+                match self.peers.ask(node, ReplicaRequest::SetAside(partition), RESPONSE_WITHIN).await {
+                    Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
+                    Ok(ReplicaRequestReply::SetAside(Err(reason))) => {
+                        format!("on {node}, {reason}; make room there")
+                    }
+                    Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
+                };
             return Err(RowsNotAbandoned::Refused(reason));
         }
         Ok(())

@@ -9,7 +9,7 @@ use tumen_core::time::MonotonicTime;
 use crate::clock::Clock;
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::Disk;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Average rate of a pass. It reads one file at a time, and then pauses.
 const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
@@ -53,7 +53,8 @@ impl Scrub {
                 progress.passes += 1;
                 progress.checked_since = Some(begun);
             }
-            maintenance_timer::sleep((PAUSE_FACTOR * clock.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            maintenance_timer::sleep((PAUSE_FACTOR * clock.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX))
+                .await;
         }
     }
 }

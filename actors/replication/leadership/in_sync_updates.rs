@@ -85,7 +85,7 @@ impl InSyncUpdateQueue {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::ids::{Epoch, StoreId, NodeName, Revision};
+    use tumen_core::ids::{Epoch, NodeName, Revision, StoreId};
     use tumen_core::partitions::replica_set::{Change, ReplicaId};
 
     use super::*;

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::{Kind, PartitionId};
-use tumen_core::partitions::entry::{Change, LogEntry, KindIndex};
+use tumen_core::partitions::entry::{Change, KindIndex, LogEntry};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
@@ -207,7 +207,11 @@ impl ReplicatedState {
     }
 
     /// Applies the next entry. `None`: the entry has no data.
-    pub(crate) fn apply(&mut self, position: LogPosition, entry: Option<&LogEntry>) -> Result<(), StateError> {
+    pub(crate) fn apply(
+        &mut self,
+        position: LogPosition,
+        entry: Option<&LogEntry>,
+    ) -> Result<(), StateError> {
         if let Some(entry) = entry {
             let state_error = |reason: String| StateError::Entry { position, reason };
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {

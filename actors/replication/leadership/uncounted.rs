@@ -14,7 +14,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::cluster::recovery::lost_majority::HeldReplica;
 use tumen_core::ids::PartitionId;
-use tumen_core::partitions::replication::{CopyState, PrimaryReport, PartitionState};
+use tumen_core::partitions::replication::{CopyState, PartitionState, PrimaryReport};
 
 use crate::replication::damage::Repairs;
 use crate::replication::driver::Driver;

@@ -11,7 +11,7 @@ use tumen_core::backup::KeyOrder;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::messages::MessageLocation;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
-use tumen_core::partitions::entry::{Changes, LogEntry, KindId, KindIndex};
+use tumen_core::partitions::entry::{Changes, KindId, KindIndex, LogEntry};
 use tumen_core::partitions::failure::Cause;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -21,7 +21,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::erasure::{Erase, Erased};
 use tumen_core::time::MonotonicTime;
 
-use crate::calls::delivery::{PendingReply, AttemptOutcome, Delivery};
+use crate::calls::delivery::{AttemptOutcome, Delivery, PendingReply};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
 use crate::opaque::Opaque;
@@ -297,7 +297,8 @@ impl WorkerLog {
     /// Begins a consistent snapshot at the end of the log. No later entry commits until the log is resumed.
     pub(crate) fn begin_consistent_snapshot(&self) -> Result<OpenConsistentSnapshot, CallError> {
         let now = self.services.local.now();
-        let (end, key_time) = self.drive(|out| self.replica.begin_consistent_snapshot(now, &self.fence, out))?;
+        let (end, key_time) =
+            self.drive(|out| self.replica.begin_consistent_snapshot(now, &self.fence, out))?;
         Ok(OpenConsistentSnapshot { log: self.clone(), end, key_time })
     }
 
@@ -310,7 +311,10 @@ impl WorkerLog {
         let now = self.services.local.now();
         let changed =
             self.lock(now).serving().and_then(|primary| primary.change_keys(now, &self.fence, order));
-        self.finish_reads(vec![PendingReply { delivery, reply: changed.map(|has_more| codec::encode(&has_more)) }]);
+        self.finish_reads(vec![PendingReply {
+            delivery,
+            reply: changed.map(|has_more| codec::encode(&has_more)),
+        }]);
         self.flush();
     }
 
@@ -333,8 +337,10 @@ impl WorkerLog {
         }
 
         let in_sessions = self.replica.lock_primary().map_or(0, |primary| primary.keys_in_sessions());
-        let messages: usize =
-            [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| table.read().message_count(location)).iter().sum();
+        let messages: usize = [MessageLocation::DELAYED, MessageLocation::DEAD]
+            .map(|location| table.read().message_count(location))
+            .iter()
+            .sum();
         Ok(Erased { end, kept_replies: kept + in_sessions as u64, kept_messages: messages as u64 })
     }
 
@@ -461,7 +467,11 @@ impl LockedLog<'_> {
     ///
     /// # Errors
     /// Nothing was logged, and the request was answered with this error.
-    pub(crate) fn finish(&mut self, response: Option<PendingReply>, changes: Changes) -> Result<(), CallError> {
+    pub(crate) fn finish(
+        &mut self,
+        response: Option<PendingReply>,
+        changes: Changes,
+    ) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
 

@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicatedEntry, Phase, ReplicaLog, WriteNumber};
+use tumen_core::partitions::replication::{
+    AckPolicy, DiskWrite, Phase, ReplicaLog, ReplicatedEntry, WriteNumber,
+};
 
 use super::applied_state::AppliedState;
 use super::{ReplicaActions, Role};

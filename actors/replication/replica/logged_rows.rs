@@ -196,6 +196,7 @@ impl KeyRows for Keys<'_> {
     }
 
     fn has_capacity(&self) -> bool {
-        self.capacity_in_sessions.unwrap_or_else(|| self.reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) > 0)
+        self.capacity_in_sessions
+            .unwrap_or_else(|| self.reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) > 0)
     }
 }

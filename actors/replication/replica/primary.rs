@@ -10,12 +10,12 @@ use tumen_core::cluster::backup::restore;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::replication::capacity::KEYS_FULL;
 use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
-use tumen_core::partitions::entry::{CHANGES_MAX, Changes, LogEntry, KindIndex};
+use tumen_core::partitions::entry::{CHANGES_MAX, Changes, KindIndex, LogEntry};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::replication::{
-    AppendError, Body, Config, Action, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
+    Action, AppendError, Body, Config, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletion};
@@ -30,12 +30,12 @@ use super::logged_rows::{LoggedRows, deletion_of, deletions_in};
 use super::pending_batch::PendingBatch;
 use super::{InMode, ReplicaActions};
 use crate::caller::changes::Outside;
-use crate::calls::delivery::{PendingReply, AttemptOutcome, Delivery};
+use crate::calls::delivery::{AttemptOutcome, Delivery, PendingReply};
 use crate::calls::state_machine::StateMachine;
+use crate::maintenance_timer;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
 use crate::replication::phases::{PhaseProgress, Phases};
-use crate::maintenance_timer;
 
 /// The part of a replica that exists while it is primary.
 pub(crate) struct PrimaryState {
@@ -218,7 +218,8 @@ impl PrimaryState {
         }
 
         let state = applied.state().lock();
-        let mut machine = state.fork(kind).map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
+        let mut machine =
+            state.fork(kind).map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
 
         let replica_log = self.logic.own_replica();
         let applied = state.applied().sequence;
@@ -226,8 +227,8 @@ impl PrimaryState {
             let Some(Body::Data(data)) = replica_log.entry(sequence).map(|entry| &entry.body) else {
                 continue;
             };
-            let entry =
-                LogEntry::decode(data.clone()).map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
+            let entry = LogEntry::decode(data.clone())
+                .map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 if state.is_of_kind(&changes[0], kind) {
                     machine

@@ -6,7 +6,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{
-    AckPolicy, Config, DeferredReply, DiskWrite, Action, Phase, ReplicaLog, WriteNumber,
+    AckPolicy, Action, Config, DeferredReply, DiskWrite, Phase, ReplicaLog, WriteNumber,
 };
 use tumen_core::partitions::request::CallError;
 use tumen_core::time::MonotonicTime;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tumen_core::partitions::identity::LogPosition;
 
 use super::{LocalReplica, ReplicaActions};
-use crate::replication::leadership::state::{SerialisedState, ReplicatedState, StateError, WithRows};
+use crate::replication::leadership::state::{ReplicatedState, SerialisedState, StateError, WithRows};
 use crate::replication::state_parts::StateParts;
 use crate::table::{Hold, Rows, Stored, TableFiles};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tumen_core::ids::{StoreId, NodeBoot};
+use tumen_core::ids::{NodeBoot, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::ReplicaLog;
 use tumen_core::partitions::replication::wire::{Reply, Request};

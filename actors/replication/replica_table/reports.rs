@@ -12,7 +12,9 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::{HeldReplica, Lineage};
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
-use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, PrimaryReport, SealProgress, PartitionState};
+use tumen_core::partitions::replication::{
+    LossNotAccepted, PartitionState, Phase, Primary, PrimaryReport, SealProgress,
+};
 use tumen_core::sorting::CollectOrdered;
 
 use super::ReplicaTable;
@@ -59,7 +61,8 @@ impl ReplicaTable {
         let unreadable = self.unreadable();
         let report = |replica: &Arc<LocalReplica>| {
             let told = Told::of(&replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?);
-            let is_unserved = told.state != PartitionState::Lost && unreadable.contains_key(&replica.partition);
+            let is_unserved =
+                told.state != PartitionState::Lost && unreadable.contains_key(&replica.partition);
             Some((replica.partition, if is_unserved { told.unserved() } else { told }))
         };
         self.all().iter().filter_map(report).collect_map()

@@ -36,7 +36,7 @@ use crate::replication::leadership::state::{ReplicatedState, StateError};
 use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::state_parts::StateImage;
 use crate::store::{
-    Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Keyspace, Store, StoreError,
+    Batch, DataDir, JournalPosition, Keyspace, PreviousExit, REPLICAS_FILE_NAME, Store, StoreError,
 };
 use crate::table::{Rows, Stored, TableFiles};
 use crate::task;
@@ -118,7 +118,12 @@ impl LoadedReplicas {
 }
 
 /// Replaces a damaged store. Returns where the old files were quarantined.
-fn rebuild(dir: &DataDir, reason: &str, node: &NodeName, clock: Clock) -> Result<Option<PathBuf>, LoadFailure> {
+fn rebuild(
+    dir: &DataDir,
+    reason: &str,
+    node: &NodeName,
+    clock: Clock,
+) -> Result<Option<PathBuf>, LoadFailure> {
     let DataDir::Real(path) = dir else { return Err(LoadFailure::Fatal(reason.to_owned())) };
     let reason = format!("{REPLICAS_FILE_NAME} is damaged ({reason})");
     let aside = set_aside(dir, &reason)?;
@@ -532,7 +537,8 @@ impl Reader {
             )?;
         }
         if !self.is_whole {
-            cleanup = cleanup.remove(Keyspace::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
+            cleanup =
+                cleanup.remove(Keyspace::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
         }
 
         let (journal, trimming) = match self.manifest.take() {

@@ -23,7 +23,7 @@ use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::consensus::control::ControlState;
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::entities::messages::{MARKS, Marks, Number, MessageLocation};
+use tumen_core::entities::messages::{MARKS, Marks, MessageLocation, Number};
 use tumen_core::ids::{GroupId, Kind, PartitionId};
 use tumen_core::names::Directory;
 use tumen_core::partitions::replication::Body;
@@ -44,7 +44,7 @@ use crate::codec;
 use crate::replication::leadership::state::detached::DetachedState;
 pub(crate) use crate::replication::leadership::state::detached::VALUES_KIND;
 pub use crate::replication::leadership::state::detached::{LoadValues, load_worker};
-use crate::store::{DataDir, FILE_NAME, REPLICAS_FILE_NAME, Keyspace, Store, StoreCopy};
+use crate::store::{DataDir, FILE_NAME, Keyspace, REPLICAS_FILE_NAME, Store, StoreCopy};
 use crate::table::{Table, TableFiles, UnnamedFiles};
 
 /// Memory for the caches of the tables.
@@ -214,7 +214,9 @@ impl StoredNode {
             }
         }
         // Without their partitions' marks, sent messages could be delivered twice.
-        MessageLocation::COLLECTIONS.into_iter().for_each(|location| state.table.write(Write::Clear(location)));
+        MessageLocation::COLLECTIONS
+            .into_iter()
+            .for_each(|location| state.table.write(Write::Clear(location)));
         let id = PartitionId::user(0);
         self.partitions.push(StoredPartition {
             id,

@@ -23,7 +23,7 @@ use super::records::{self, CLUSTER_KEY, CLUSTER_SINCE_KEY, DISTRUSTED_KEY, SNAPS
 use super::snapshot;
 use crate::clock::Clock;
 use crate::codec;
-use crate::store::{Batch, NewReplicasFile, Pages, REPLICAS_FILE_NAME, Keyspace, set_aside};
+use crate::store::{Batch, Keyspace, NewReplicasFile, Pages, REPLICAS_FILE_NAME, set_aside};
 
 /// Name of the new file until it is complete.
 const DRAFT_NAME: &str = "copies.redb.rebuilt";

@@ -5,7 +5,7 @@
 //! the loss.
 
 use bytes::{Buf, Bytes};
-use tumen_core::ids::{Generation, StoreId, PartitionId};
+use tumen_core::ids::{Generation, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicaId, WriteNumber};

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use tumen_core::MonotonicTime;
-use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, NodeName, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, Config, ReplicatedEntry, ReplicaId, ReplicaLog, SavedReplica,
+    AckPolicy, Body, Config, ReplicaId, ReplicaLog, ReplicatedEntry, SavedReplica,
 };
 use tumen_storage::compat::run_files::{MissingWrites, add_record};
 use tumen_storage::journal::records::{self, RECORD_HEADER_LEN, RecordBuffer, StateRecord};
@@ -40,7 +40,8 @@ fn append(
     bytes: &[u8],
     commit_index: u64,
 ) {
-    let entry = |byte: &u8| ReplicatedEntry { epoch: fence.epoch, body: Body::Data(Bytes::from(vec![*byte; 9])) };
+    let entry =
+        |byte: &u8| ReplicatedEntry { epoch: fence.epoch, body: Body::Data(Bytes::from(vec![*byte; 9])) };
     let entries = bytes.iter().map(entry).collect();
     let request = Request::Append {
         fence,

@@ -11,8 +11,8 @@ use tumen_core::ids::PartitionId;
 use super::journal::{replay, segments};
 use super::{Disk, records};
 use crate::replication::replica::LocalReplica;
-use crate::store::{Pages, Keyspace, Store};
-use crate::{task, maintenance_timer};
+use crate::store::{Keyspace, Pages, Store};
+use crate::{maintenance_timer, task};
 
 /// Pause after each segment.
 const PAUSE: Duration = Duration::from_secs(1);

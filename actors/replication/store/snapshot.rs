@@ -27,6 +27,7 @@ pub(super) fn put(snapshot: &Snapshot, batch: Batch) -> Batch {
 
 /// Reads the stored snapshot, if it is an intact one of this cluster.
 pub(super) fn read(store: &Store, cluster: ClusterId) -> Option<Arc<Snapshot>> {
-    let snapshot: Snapshot = codec::decode(&store.read(Keyspace::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
+    let snapshot: Snapshot =
+        codec::decode(&store.read(Keyspace::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
     (snapshot.cluster == cluster && snapshot.validate().is_ok()).then(|| Arc::new(snapshot))
 }

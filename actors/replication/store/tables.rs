@@ -15,12 +15,12 @@ use tumen_core::sorting::SharedSort;
 use tumen_core::storage::Pressure;
 
 use super::Disk;
+use crate::maintenance_timer;
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::replica::{LocalReplica, TableUsage};
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::StoreError;
 use crate::table::{Merge, TableError};
-use crate::maintenance_timer;
 
 /// Longest and shortest time between two rounds. Without the pause, each fsync of the journal would start one.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -116,7 +116,8 @@ impl<'a> TableMaintenance<'a> {
 
             for (freeable, usage, replica) in all {
                 let within = self.save_within(&replica, &usage, saved_within);
-                let since = unsaved_since.get(&replica.partition).copied().unwrap_or_else(maintenance_timer::now);
+                let since =
+                    unsaved_since.get(&replica.partition).copied().unwrap_or_else(maintenance_timer::now);
                 let is_due = within.is_some_and(|within| since + within <= maintenance_timer::now());
                 if (is_due || waiting > waiting_max) && replica.request_state_write() {
                     waiting -= freeable;
@@ -192,7 +193,8 @@ impl<'a> TableMaintenance<'a> {
 
         let is_short = self.capacity.is_disk_short();
         let now = maintenance_timer::now();
-        if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.capacity_for_files() < 2 * SMALL_MERGE_LEN {
+        if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.capacity_for_files() < 2 * SMALL_MERGE_LEN
+        {
             // Two concurrent merges could use up the space that the journal needs.
             return None;
         }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::ids::{Boot, Epoch, Generation, StoreId, NodeBoot, NodeName};
+use tumen_core::ids::{Boot, Epoch, Generation, NodeBoot, NodeName, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
-use tumen_core::partitions::replication::{AckPolicy, Body, Config, ReplicatedEntry, ReplicaId};
+use tumen_core::partitions::replication::{AckPolicy, Body, Config, ReplicaId, ReplicatedEntry};
 use tumen_core::storage::MemoryBudget;
 
 use super::journal::segments;
@@ -19,7 +19,7 @@ use crate::calls::{ClusterKinds, Kinds, KindsByGroup};
 use crate::clock::{self, Clock};
 use crate::replication::leadership::kinds::ReplicatedKindsByGroup;
 use crate::replication::replica::{ReplicaActions, acks_of};
-use crate::store::{DataDir, SimulatedDisk, Keyspace};
+use crate::store::{DataDir, Keyspace, SimulatedDisk};
 
 const PARTITIONS: u32 = 4;
 const LIMITS: Limits = Limits { segment_len: 3000, spare_len: 5000, rewrite_len: 1 << 20 };
@@ -182,8 +182,10 @@ impl World {
         let epoch = Epoch(log.sealed_fence().epoch.0.max(1) + u64::from(random(6) == 0));
         let after = log.last().sequence.saturating_sub(random(3)).max(log.commit_position().sequence);
         let prev = log.entry(after).map_or(log.start(), |entry| LogPosition::new(entry.epoch, after));
-        let entry =
-            |_| ReplicatedEntry { epoch, body: Body::Data(vec![random(256) as u8; 1 + random(300) as usize].into()) };
+        let entry = |_| ReplicatedEntry {
+            epoch,
+            body: Body::Data(vec![random(256) as u8; 1 + random(300) as usize].into()),
+        };
         let fence = Fence { epoch, ..*log.sealed_fence() };
         let store_id = log.id().life;
         let entries = (0..random(4)).map(entry).collect();
@@ -219,7 +221,9 @@ impl World {
             let store_id = log.id().life;
             let position = LogPosition::new(fence.epoch, log.last().sequence + 1 + random(3));
             let header = StateSnapshotHeader { fence, store_id, in_sync_store_id: Some(store_id), position };
-            replica.handle_state_snapshot(MonotonicTime::ZERO, header, bytes.into(), Some(record), out).unwrap();
+            replica
+                .handle_state_snapshot(MonotonicTime::ZERO, header, bytes.into(), Some(record), out)
+                .unwrap();
         }
         self.record_change(partition);
         Ok(())
@@ -447,7 +451,10 @@ async fn idle_replicas_keep_no_old_segments_and_the_store_has_only_the_named_sta
     assert_eq!(world.dir().names().unwrap().len(), lens.len() + 1, "the segments and the end mark");
     let count = |space| disk.store.scan(space, Vec::new()..vec![u8::MAX], usize::MAX).unwrap().len();
     let states = world.replicas.values().filter(|replica| replica.disk_usage().state_len > 0).count();
-    assert_eq!([Keyspace::Replicas, Keyspace::ReplicaLogs, Keyspace::ReplicaStates].map(count), [0, 0, states]);
+    assert_eq!(
+        [Keyspace::Replicas, Keyspace::ReplicaLogs, Keyspace::ReplicaStates].map(count),
+        [0, 0, states]
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
-use tumen_core::ids::{Epoch, Generation, GroupId, StoreId, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, GroupId, NodeName, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::ReplicaId;
@@ -289,7 +289,8 @@ mod tests {
     fn entries() -> impl Strategy<Value = Vec<ReplicatedEntry<Bytes>>> {
         let data = proptest::collection::vec(any::<u8>(), 0..40);
         let body = prop_oneof![1 => Just(Body::Opening), 4 => data.prop_map(|data| Body::Data(data.into()))];
-        let entry = (any::<u64>(), body).prop_map(|(epoch, body)| ReplicatedEntry { epoch: Epoch(epoch), body });
+        let entry =
+            (any::<u64>(), body).prop_map(|(epoch, body)| ReplicatedEntry { epoch: Epoch(epoch), body });
         proptest::collection::vec(entry, 0..5)
     }
 

@@ -68,7 +68,13 @@ impl KeptCopies {
         self.0.lock().leaving.remove(handover).map(|kept| kept.copy)
     }
 
-    pub(super) fn handle_sent(&self, now: MonotonicTime, handover: &Handover, leaving: Leaving, has_arrived: bool) {
+    pub(super) fn handle_sent(
+        &self,
+        now: MonotonicTime,
+        handover: &Handover,
+        leaving: Leaving,
+        has_arrived: bool,
+    ) {
         let mut kept = self.0.lock();
         kept.holds.remove(handover);
         if has_arrived {

@@ -207,11 +207,12 @@ impl StateReceiver {
         let partition = header.snapshot.fence.partition;
         let mut arriving = self.begin_arriving(header).await?;
         loop {
-            let block =
-                source.take_block(incoming).await.and_then(|block| match self.capacity.has_capacity_for_copy() {
+            let block = source.take_block(incoming).await.and_then(|block| {
+                match self.capacity.has_capacity_for_copy() {
                     true => Ok(block),
                     false => Err(ReceiveError::NoRoom),
-                });
+                }
+            });
             match block {
                 Ok((ROWS, block)) => {
                     arriving = self.write_rows(move || arriving.add(&block).map(|()| arriving)).await?;

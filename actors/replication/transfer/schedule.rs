@@ -295,7 +295,11 @@ impl Transfers {
     }
 
     /// Removes waiting transfers that are no longer needed.
-    pub(super) fn retain(&self, now: MonotonicTime, is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool) {
+    pub(super) fn retain(
+        &self,
+        now: MonotonicTime,
+        is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool,
+    ) {
         // `is_wanted` locks replicas, so code that holds a replica's lock must never take this one.
         let mut sending = self.sending.lock();
         let OutgoingTransfers { scheduler, requested, .. } = &mut *sending;
@@ -451,7 +455,12 @@ mod tests {
     fn header(partition: u32, epoch: u64) -> StateSnapshotHeader {
         let partition = PartitionId::user(partition);
         let fence = Fence { generation: Generation::ZERO, epoch: Epoch(epoch), partition };
-        StateSnapshotHeader { fence, store_id: StoreId(1), in_sync_store_id: None, position: LogPosition::ZERO }
+        StateSnapshotHeader {
+            fence,
+            store_id: StoreId(1),
+            in_sync_store_id: None,
+            position: LogPosition::ZERO,
+        }
     }
 
     fn new_transfers(at_once: u32) -> Transfers {

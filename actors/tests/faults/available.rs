@@ -25,7 +25,8 @@ use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 /// Checks that these nodes, and no others, answer all calls.
 async fn answered_by(node: &Runtime, by: &[NodeName]) {
     let responses = call_all(node).await;
-    let nodes: BTreeSet<&str> = responses.iter().map(|response| response.split(' ').next().unwrap()).collect();
+    let nodes: BTreeSet<&str> =
+        responses.iter().map(|response| response.split(' ').next().unwrap()).collect();
     assert!(nodes.iter().all(|name| by.iter().any(|it| it.as_str() == *name)), "{nodes:?} {by:?}");
 }
 

@@ -158,7 +158,8 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
         }
         // The node that claims a name sees it immediately, other nodes a moment later.
         until("the majority sees it", || majority[1].names().lookup(&name(text)).is_some()).await;
-        let response = majority[1].names().call(&name(text), MessageId::of("who"), Bytes::new(), WITHIN).await;
+        let response =
+            majority[1].names().call(&name(text), MessageId::of("who"), Bytes::new(), WITHIN).await;
         assert!(response.is_ok(), "{text}: {response:?}");
     }
     // The other side pauses: its holders don't answer, and no name can be claimed there.

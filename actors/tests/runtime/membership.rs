@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::cluster::membership::*;
 use tumen_actors::transport::Event;
-use tumen_core::cluster::membership::gossip::{Config, Source, Liveness};
+use tumen_core::cluster::membership::gossip::{Config, Liveness, Source};
 
 use self::lab::{Lab, address, name, until};
 

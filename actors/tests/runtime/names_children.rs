@@ -413,7 +413,10 @@ async fn without_a_node_that_takes_children_a_start_is_rejected_and_nothing_is_t
         let spec = spec("", Restart::Permanent).placed(Default::default(), placing.clone()).unwrap();
         let failed = nodes[0].names().start(&name("one"), spec, Bytes::new(), WITHIN).await;
         let Err(NameFailure::StartFailed(reason)) = failed else { panic!("{placing}: {failed:?}") };
-        assert!(reason.contains("no member with a factory for counting accepts children"), "{placing}: {reason}");
+        assert!(
+            reason.contains("no member with a factory for counting accepts children"),
+            "{placing}: {reason}"
+        );
         assert!(nodes[0].names().table().claim(&name("one")).is_none());
     }
 }

@@ -296,7 +296,6 @@ async fn waiting_messages_fail_when_their_node_stops() {
     let waits = start_call(node, "one", 1, 1000 * WITHIN).await;
     node.stop().await;
     let result = tokio::time::timeout(Duration::from_secs(1), waits).await.unwrap().unwrap();
-    let answered =
-        matches!(&result, Err(NameFailure::Call(PublicCallError::NoPartition(reason))) if reason.contains("left"));
+    let answered = matches!(&result, Err(NameFailure::Call(PublicCallError::NoPartition(reason))) if reason.contains("left"));
     assert!(answered && arrived(&log).is_empty(), "{result:?}");
 }

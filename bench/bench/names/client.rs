@@ -92,10 +92,9 @@ impl Client {
     async fn wait_until_ready(&self) -> Result<(), OrderError> {
         match tokio::time::timeout(WITHIN, self.node.ready()).await {
             Ok(ready) => Ok(ready?),
-            Err(_) => self
-                .node
-                .not_ready()
-                .map_or(Ok(()), |reason| Err(OrderError::Failed(format!("not ready after {WITHIN:?}: {reason}")))),
+            Err(_) => self.node.not_ready().map_or(Ok(()), |reason| {
+                Err(OrderError::Failed(format!("not ready after {WITHIN:?}: {reason}")))
+            }),
         }
     }
 

@@ -492,7 +492,8 @@ impl Client {
 
     fn connection_error(&self, reason: &ureq::Error, order: bool) -> CliError {
         let url = self.base.clone();
-        let unreachable = |reason: &str| CliError::Unreachable { url: url.clone(), reason: reason.to_owned() };
+        let unreachable =
+            |reason: &str| CliError::Unreachable { url: url.clone(), reason: reason.to_owned() };
         match reason {
             ureq::Error::Io(io) if io.kind() == io::ErrorKind::ConnectionRefused => {
                 unreachable("connection refused, no process listens on this port")
@@ -660,7 +661,8 @@ mod tests {
         let data = EventData { lines: BufReader::new(sent.as_bytes()), on_error };
         let got: Vec<_> = data
             .map(|one| {
-                one.map(|it| format!("{:?} {} {}", it.id, it.name, it.data)).map_err(|reason| reason.to_string())
+                one.map(|it| format!("{:?} {} {}", it.id, it.name, it.data))
+                    .map_err(|reason| reason.to_string())
             })
             .take(3)
             .collect();

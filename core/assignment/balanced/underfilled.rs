@@ -22,8 +22,12 @@ impl UnderfilledNodes {
         let capacity: Vec<u32> =
             (draft.target.iter().zip(&draft.load)).map(|(t, l)| t.saturating_sub(*l)).collect();
         let top = capacity.iter().max().map_or(0, |capacity| *capacity as usize);
-        let mut underfilled =
-            Self { buckets: vec![Vec::new(); top + 1], index_in_bucket: vec![0; capacity.len()], room: capacity, len: 0 };
+        let mut underfilled = Self {
+            buckets: vec![Vec::new(); top + 1],
+            index_in_bucket: vec![0; capacity.len()],
+            room: capacity,
+            len: 0,
+        };
         for node in 0..draft.live.len() {
             if underfilled.free_capacity(node) > 0 {
                 underfilled.len += 1;

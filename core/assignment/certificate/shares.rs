@@ -96,7 +96,8 @@ impl Shares {
             eligible[*zone] += u64::from(self.has_remainder[node] && held[node] > self.floor[node]);
             kept += u64::from(held[node].min(self.floor[node]));
         }
-        let more: u64 = capacity.iter().zip(&eligible).map(|(capacity, eligible)| *capacity.min(eligible)).sum();
+        let more: u64 =
+            capacity.iter().zip(&eligible).map(|(capacity, eligible)| *capacity.min(eligible)).sum();
         self.total.saturating_sub(kept + more.min(self.rounded_up()))
     }
 }

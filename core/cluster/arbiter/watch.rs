@@ -358,7 +358,8 @@ impl Watch {
         // Another holder's record proves nothing about the outsiders of this node's cluster.
         let has_unknown_outsiders =
             local.has_outsiders && local.role.lineage().is_some_and(|lineage| !self.is_held_by(lineage));
-        if has_unknown_outsiders || !(is_binding || matches!(local.role, Role::Empty { may_bootstrap: true, .. }))
+        if has_unknown_outsiders
+            || !(is_binding || matches!(local.role, Role::Empty { may_bootstrap: true, .. }))
         {
             return Action::Wait(Obstacle::NotBinding);
         }

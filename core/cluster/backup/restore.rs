@@ -15,7 +15,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::configuration::{Configuration, ConfigurationEntry, ExpectedVersion, FLOOR_KEY, Json, Key, Write};
+use crate::cluster::configuration::{
+    Configuration, ConfigurationEntry, ExpectedVersion, FLOOR_KEY, Json, Key, Write,
+};
 use crate::encoding::Encoding;
 use crate::ids::{ConfigVersion, Epoch, Generation, MessageId};
 use crate::reserved::ConfigKey;

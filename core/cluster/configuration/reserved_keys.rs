@@ -29,7 +29,10 @@ pub fn check_writable(key: &Key) -> Result<(), Invalid> {
 
 impl Configuration {
     /// Returns the users' keys that begin with `prefix`, with their values, in byte order.
-    pub fn of_users<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a ConfigurationEntry)> {
+    pub fn of_users<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a Key, &'a ConfigurationEntry)> {
         self.under(prefix).filter(|(key, _)| !is_reserved(key.as_str()))
     }
 

@@ -59,7 +59,8 @@ impl ClusterSetting {
     /// # Errors
     /// The setting is unknown or cannot be changed, or the value is invalid for it.
     pub fn parse(name: &str, value: &str) -> Result<Self, InvalidSetting> {
-        let wrong = |reason: String| InvalidSetting::Value { setting: name.into(), value: value.into(), why: reason };
+        let wrong =
+            |reason: String| InvalidSetting::Value { setting: name.into(), value: value.into(), why: reason };
         let setting = match name {
             "mode" => Self::Mode(value.parse().map_err(wrong)?),
             "replication" => {

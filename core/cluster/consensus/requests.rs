@@ -11,7 +11,9 @@ use crate::cluster::consensus::control::InSyncUpdate;
 use crate::cluster::placement::coordinator::{AskError, Departure, Preview};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::recovery::lost_majority::HeldReplica;
-use crate::cluster::replication::replica_set::{LossNotAccepted, Record, ReplicaId, PrimaryReport, SealProgress};
+use crate::cluster::replication::replica_set::{
+    LossNotAccepted, PrimaryReport, Record, ReplicaId, SealProgress,
+};
 use crate::ids::{ClusterId, Epoch, Generation, LogPosition, NodeName, PartitionId, Version};
 
 /// A request to the leader. A node that does not lead responds with [`AskError::NotLeader`].

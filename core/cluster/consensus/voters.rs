@@ -22,7 +22,7 @@ pub use self::spreading::Spreading;
 use crate::SortedMap;
 use crate::cluster::membership::departures::Departures;
 use crate::cluster::membership::member::{Member, Status, Zone};
-use crate::ids::{StoreId, NodeName};
+use crate::ids::{NodeName, StoreId};
 use crate::sorting::CollectOrdered;
 
 /// The voters: the store id of each, and the node that has it.

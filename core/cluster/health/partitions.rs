@@ -9,7 +9,7 @@ use crate::cluster::membership::local_view::LocalView;
 use crate::cluster::membership::member::Status as Membership;
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
 use crate::cluster::replication::quorum_floor;
-use crate::cluster::replication::replica_set::{CopyReport, CopyState, PrimaryReport, PartitionState};
+use crate::cluster::replication::replica_set::{CopyReport, CopyState, PartitionState, PrimaryReport};
 use crate::ids::{Epoch, GroupId, PartitionId};
 
 /// A primary's report about its partition.

@@ -626,7 +626,9 @@ impl Reason {
                 vec![("full", *full), ("messages", *messages), ("seconds", *seconds)]
             }
             Self::FullAndLeftOut { limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", 0)],
-            Self::ShortOfRoom { room: capacity, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *capacity)],
+            Self::ShortOfRoom { room: capacity, limit, .. } => {
+                vec![("limit_bytes", *limit), ("room_bytes", *capacity)]
+            }
             Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
             Self::ProjectionStuck { seconds, .. } | Self::ClockSkewed { seconds, .. } => {
                 vec![("seconds", *seconds)]

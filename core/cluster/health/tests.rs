@@ -8,10 +8,10 @@ use super::*;
 use crate::assignment::{Balanced, Candidate, Problem, Strategy as _};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
-use crate::ids::{Boot, ClusterName, Generation, StoreId, Revision, Term};
+use crate::ids::{Boot, ClusterName, Generation, Revision, StoreId, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::{Record, ReplicaId};
-use crate::partitions::replication::{CopyReport, CopyState, PrimaryReport, PartitionState};
+use crate::partitions::replication::{CopyReport, CopyState, PartitionState, PrimaryReport};
 use crate::time::UnixMillis;
 
 const LIMIT: u64 = 1_000;
@@ -477,7 +477,11 @@ fn looks() -> impl Strategy<Value = Look> {
         1 => Just(Membership::Away),
         1 => Just(Membership::Lost),
     ];
-    let state = prop_oneof![Just(PartitionState::Serving), Just(PartitionState::Opening), Just(PartitionState::Stalled)];
+    let state = prop_oneof![
+        Just(PartitionState::Serving),
+        Just(PartitionState::Opening),
+        Just(PartitionState::Stalled)
+    ];
     let told = (0..12_u32, state, 0..4_u32, 0..2_000_u64)
         .prop_map(|(at, state, here, behind)| (at, told(state, here, behind)));
     (

@@ -47,7 +47,7 @@ use crate::time::MonotonicTime;
 
 pub use self::config::{Config, ConfigError, PACKET_LEN_MAX};
 pub use self::packet::{IDENTITY_LEN_MAX, PacketError};
-pub use self::view::{ObservedNode, Source, Liveness, View};
+pub use self::view::{Liveness, ObservedNode, Source, View};
 
 /// Next action of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -329,7 +329,12 @@ impl Membership {
 
     /// An operator marks `node` as up, with its address if `address` is given. This reverts [`Self::handle_marked_down`]. A
     /// repeated call changes nothing.
-    pub fn handle_marked_up(&mut self, now: MonotonicTime, node: &NodeName, address: Option<String>) -> Vec<Action> {
+    pub fn handle_marked_up(
+        &mut self,
+        now: MonotonicTime,
+        node: &NodeName,
+        address: Option<String>,
+    ) -> Vec<Action> {
         if self.has_left || node == self.name() {
             return self.take_actions(now);
         }

@@ -181,7 +181,10 @@ impl Greeting {
             return Err(PeerRejection::Protocol { ours: self.protocol, theirs: theirs.protocol });
         }
         if self.cluster != theirs.cluster {
-            return Err(PeerRejection::Cluster { ours: self.cluster.clone(), theirs: theirs.cluster.clone() });
+            return Err(PeerRejection::Cluster {
+                ours: self.cluster.clone(),
+                theirs: theirs.cluster.clone(),
+            });
         }
         if self.info.id == theirs.info.id {
             return Err(PeerRejection::Itself);
@@ -198,7 +201,11 @@ impl Greeting {
             (Some(ours), Some(others))
                 if !self.consistency.is_available() && ours.meet(others) == MeetingOutcome::Conflict =>
             {
-                Err(PeerRejection::TwoClusters { name: self.cluster.clone(), ours: ours.id, theirs: others.id })
+                Err(PeerRejection::TwoClusters {
+                    name: self.cluster.clone(),
+                    ours: ours.id,
+                    theirs: others.id,
+                })
             }
             _ => Ok(()),
         }

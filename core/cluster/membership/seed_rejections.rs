@@ -64,9 +64,10 @@ const fn is_temporary(rejection: &PeerRejection) -> bool {
         | PeerRejection::Cluster { .. }
         | PeerRejection::SettingsDiffer(_)
         | PeerRejection::NameTaken(_) => false,
-        PeerRejection::Itself | PeerRejection::TwoClusters { .. } | PeerRejection::Stopping | PeerRejection::Busy => {
-            true
-        }
+        PeerRejection::Itself
+        | PeerRejection::TwoClusters { .. }
+        | PeerRejection::Stopping
+        | PeerRejection::Busy => true,
     }
 }
 

@@ -26,17 +26,17 @@
 //! | What is being committed? | `Proposals` |
 
 mod ask_error;
+mod changes;
 mod config;
 mod drafting;
 #[cfg(feature = "self-checks")]
 mod invariants;
 mod leadership;
 pub(crate) mod members;
-mod replicas;
 mod moves;
-mod changes;
 mod primaries;
 mod proposals;
+mod replicas;
 mod reports;
 mod requests;
 
@@ -45,33 +45,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::ask_error::AskError;
-pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
-use self::members::departure_tracker::DepartureTracker;
-use self::moves::first_move::FirstMove;
-use self::moves::follow_up::RebalanceFollowUp;
-pub(crate) use self::replicas::further_replicas::takers;
 use self::changes::kinds::KindRecords;
-pub use self::members::known_nodes::{Departure, WindowConfig};
-use self::members::known_nodes::{KnownNodes, Window};
-pub use self::primaries::lagging::LaggingReplicas;
-use self::moves::late_releases::LateReleases;
-use self::leadership::Leadership;
 use self::changes::lease_change::LeaseChange;
 pub use self::changes::losses::LossOutcome;
 use self::changes::losses::PendingLosses;
+use self::changes::setting_change::SettingChange;
+pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
+use self::leadership::Leadership;
+use self::members::departure_tracker::DepartureTracker;
+pub use self::members::known_nodes::{Departure, WindowConfig};
+use self::members::known_nodes::{KnownNodes, Window};
+use self::members::probing::Probes;
+use self::moves::first_move::FirstMove;
+use self::moves::follow_up::RebalanceFollowUp;
+use self::moves::late_releases::LateReleases;
 use self::moves::pending_draft::PendingDraft;
 pub use self::moves::pending_draft::Urgency;
 use self::primaries::Primaries;
-use self::members::probing::Probes;
+pub use self::primaries::lagging::LaggingReplicas;
+pub use self::primaries::unreadable::UnreadableReplicas;
 use self::proposals::Proposals;
+pub(crate) use self::replicas::further_replicas::takers;
 pub use self::replicas::replica_placement::layout_of;
-use self::changes::setting_change::SettingChange;
 use self::replicas::strategies::Strategies;
 pub use self::replicas::strategies::{Move, Preview, certify_change};
-pub use self::primaries::unreadable::UnreadableReplicas;
 use crate::assignment::Strategy;
 use crate::cluster::configuration::Key;
-use crate::cluster::consensus::control::{Command, ControlState, CommandOutcome};
+use crate::cluster::consensus::control::{Command, CommandOutcome, ControlState};
 use crate::cluster::consensus::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::consensus::voters::VOTERS_MAX;
 use crate::cluster::deploys::format::SwitchStage;

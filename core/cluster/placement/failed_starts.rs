@@ -137,7 +137,10 @@ impl FailedStarts {
             self.failures.iter().map(|(worker, failure)| (worker.clone(), failure.stage)).collect();
         workers.shared_sort_by_key(|(_, stage)| *stage);
         workers.truncate(REPORTED_MAX);
-        FailedStartsReport { workers: workers.into_iter().collect_map(), trial: self.trial.map(|trial| trial.partition) }
+        FailedStartsReport {
+            workers: workers.into_iter().collect_map(),
+            trial: self.trial.map(|trial| trial.partition),
+        }
     }
 
     /// The kinds whose partitions have left this node.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, Inherited};
-use crate::cluster::consensus::control::{ControlState, BootstrapRecord};
+use crate::cluster::consensus::control::{BootstrapRecord, ControlState};
 use crate::cluster::consensus::lease;
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::membership::greeting::ClusterSummary;
@@ -30,7 +30,7 @@ use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Snapshot};
 use crate::cluster::recovery::accepted_losses::{AcceptedLosses, LOSSES_MAX};
 use crate::cluster::replication::replica_set::{Record, ReplicaId};
 use crate::ids::{
-    ClusterId, ConfigVersion, Epoch, Generation, StoreId, LogPosition, NodeName, PartitionId, Revision, Term,
+    ClusterId, ConfigVersion, Epoch, Generation, LogPosition, NodeName, PartitionId, Revision, StoreId, Term,
     Version,
 };
 use crate::sorting::CollectOrdered;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
-use crate::ids::{Boot, StoreId, NodeBoot, NodeName};
+use crate::ids::{Boot, NodeBoot, NodeName, StoreId};
 use crate::sorting::{CollectOrdered, SharedSort};
 use crate::storage::StoreMark;
 

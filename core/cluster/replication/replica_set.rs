@@ -14,9 +14,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::report::{CopyReport, CopyState, PrimaryReport, PartitionState};
+pub use self::report::{CopyReport, CopyState, PartitionState, PrimaryReport};
 pub use self::seal_progress::{LossNotAccepted, SealProgress};
-use crate::ids::{Epoch, StoreId, NodeName, Revision};
+use crate::ids::{Epoch, NodeName, Revision, StoreId};
 
 /// One replica of a partition: a node, together with the id of the data that the node stores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -253,7 +253,12 @@ impl DialSchedule {
 
     /// Records why the last dial led to no node. Returns the report, if it should be logged now. If the address belongs
     /// to a known node, the loss of that node was reported instead.
-    pub fn handle_cause(&mut self, now: MonotonicTime, target: &Target, cause: &str) -> Option<UnreachableAddress> {
+    pub fn handle_cause(
+        &mut self,
+        now: MonotonicTime,
+        target: &Target,
+        cause: &str,
+    ) -> Option<UnreachableAddress> {
         let entry = self.entries.get_mut(target)?;
         if !entry.attempts.handle_failed(now, cause) {
             return None;

@@ -59,7 +59,12 @@ impl ConnectionProgress {
     }
 
     /// A report arrived. `samples` has all connections of the session. Returns the numbers of the dead ones.
-    pub fn handle_report(&mut self, now: MonotonicTime, samples: &[Sample], silent_after: Duration) -> Vec<u64> {
+    pub fn handle_report(
+        &mut self,
+        now: MonotonicTime,
+        samples: &[Sample],
+        silent_after: Duration,
+    ) -> Vec<u64> {
         // After a network outage or a freeze, TCP resumes each connection at a different time.
         if now.since(self.last_report) > silent_after {
             self.stalls.clear();
@@ -100,8 +105,11 @@ mod tests {
         let mut progress = ConnectionProgress::new(REPORT_EVERY);
         times.find(|millis| {
             let other = Sample { connection: 0, written: Some(*millis), read: *millis, ..WHOLE };
-            progress.handle_report(MonotonicTime::from_millis(*millis), &[other, sample(*millis)], silent_after)
-                == [2]
+            progress.handle_report(
+                MonotonicTime::from_millis(*millis),
+                &[other, sample(*millis)],
+                silent_after,
+            ) == [2]
         })
     }
 

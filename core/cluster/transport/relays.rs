@@ -255,7 +255,12 @@ impl Relays {
     }
 
     /// A direct session was closed. `was_silent` is true if the reason was that no messages arrived.
-    pub fn handle_direct_down(&mut self, now: MonotonicTime, peer: &NodeName, was_silent: bool) -> Vec<Action> {
+    pub fn handle_direct_down(
+        &mut self,
+        now: MonotonicTime,
+        peer: &NodeName,
+        was_silent: bool,
+    ) -> Vec<Action> {
         self.direct.remove(peer);
         self.begin_search(now, peer, was_silent);
         self.end_all(now, |session| (session.route.via == *peer).then_some(End::Closed))
@@ -461,7 +466,11 @@ impl Relays {
         actions
     }
 
-    fn end_all(&mut self, now: MonotonicTime, mut reason: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Action> {
+    fn end_all(
+        &mut self,
+        now: MonotonicTime,
+        mut reason: impl FnMut(&mut Relayed) -> Option<End>,
+    ) -> Vec<Action> {
         let ended: Vec<(NodeName, End)> = self
             .sessions
             .iter_mut()

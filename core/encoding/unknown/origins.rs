@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::lists::{CANDIDATES_MAX, count_equal_parts, id, label, parts};
-use super::moves::{Container, PlaceOutcome, Place, Trees};
+use super::moves::{Container, Place, PlaceOutcome, Trees};
 use crate::SortedMap;
 use crate::encoding::tree::{Form, Value, mix};
 

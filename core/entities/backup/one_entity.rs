@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::entities::effects;
-use crate::entities::messages::{DurableMessage, Number, MessageLocation};
+use crate::entities::messages::{DurableMessage, MessageLocation, Number};
 use crate::entities::projections::is_projection;
 use crate::partitions::request::MessageId;
 use crate::partitions::session::key_rows::CopiedKey;
@@ -150,7 +150,12 @@ pub enum Fate {
 impl Found {
     /// Describes a message in a backup. `None` if it doesn't concern this entity, or it is only tumen's own
     /// bookkeeping.
-    pub fn of(entity: &str, location: MessageLocation, number: Number, message: &DurableMessage<'_>) -> Option<Self> {
+    pub fn of(
+        entity: &str,
+        location: MessageLocation,
+        number: Number,
+        message: &DurableMessage<'_>,
+    ) -> Option<Self> {
         let DurableMessage { from, to, name, body, .. } = *message;
         let is_effect = effects::is_effect(to);
         let is_internal = is_effect && (effects::name_of(to).is_none() || is_projection(name));
@@ -216,7 +221,11 @@ impl InBackup {
             return Fate::Unknown;
         }
         // The receiver of a message in an outbox may accept it at any moment.
-        if is_taken || matches!(found.location, MessageLocation::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
+        if is_taken || matches!(found.location, MessageLocation::Outbox(_)) {
+            Fate::InFlight
+        } else {
+            Fate::RolledBack
+        }
     }
 
     /// Returns those of the backup's `messages` that are not among the `waiting` ones. `has_all` is true if no other

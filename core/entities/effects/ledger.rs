@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::fairness::{Demand, Turns};
-use super::{AttemptId, Cancellation, EffectPolicy, History, EffectProgress, Rank, Tenants, id_of};
+use super::{AttemptId, Cancellation, EffectPolicy, EffectProgress, History, Rank, Tenants, id_of};
 use crate::UnixMillis;
 use crate::entities::messages::requests::Backlog;
 use crate::entities::messages::{DurableMessage, Number};
@@ -89,7 +89,10 @@ enum State {
 impl Effect {
     /// Its message, without the progress.
     pub fn letter(&self) -> DurableMessage<'_> {
-        DurableMessage { cause: "", ..DurableMessage::decode(&self.bytes).expect("the ledger holds only readable letters") }
+        DurableMessage {
+            cause: "",
+            ..DurableMessage::decode(&self.bytes).expect("the ledger holds only readable letters")
+        }
     }
 
     /// True from the beginning of an attempt until its outcome is logged.
@@ -423,7 +426,8 @@ impl Ledger {
 
     /// Returns whether an entity may add `count` effects of a kind, with `len` bytes.
     pub fn has_capacity(&self, entity: &str, name: &str, count: usize, len: usize) -> bool {
-        self.find_kind(entity, name).is_none_or(|kind| self.kinds[kind].turns.has_capacity(entity, count, len))
+        self.find_kind(entity, name)
+            .is_none_or(|kind| self.kinds[kind].turns.has_capacity(entity, count, len))
     }
 
     /// Returns whether an effect counts as waiting. Unless it is failing, it doesn't while it runs or is queued behind

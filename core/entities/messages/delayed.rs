@@ -66,6 +66,7 @@ impl DelayedShares {
 }
 
 fn owner_of(message: &[u8]) -> u64 {
-    let owner = DurableMessage::decode(message).map_or("", |it| if it.from.is_empty() { it.to } else { it.from });
+    let owner =
+        DurableMessage::decode(message).map_or("", |it| if it.from.is_empty() { it.to } else { it.from });
     stable_hash(owner.as_bytes())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Fill, DurableMessage, Number};
+use super::{DurableMessage, Fill, Number};
 use crate::backoff::Backoff;
 use crate::{MonotonicTime, UnixMillis};
 

@@ -18,7 +18,7 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::{Gap, DurableMessage, Number, Tally};
+use super::{DurableMessage, Gap, Number, Tally};
 use crate::UnixMillis;
 use crate::sorting::CollectOrdered;
 use crate::table::collections::ItemChanges;
@@ -259,7 +259,9 @@ impl Moves {
     pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;
-            for (location, number) in self.removed.iter().filter(|(location, _)| location.collection() == collection) {
+            for (location, number) in
+                self.removed.iter().filter(|(location, _)| location.collection() == collection)
+            {
                 change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.key(*number));
             }
             for (nth, (location, message)) in self.added.iter().enumerate() {
@@ -268,8 +270,12 @@ impl Moves {
                     change.put(&location.key(first.plus(nth)), &DurableMessage::without_id(message.clone()));
                 }
             }
-            for (location, number, message) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
-                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&location.key(*number), message);
+            for (location, number, message) in
+                self.rewritten.iter().filter(|it| it.0.collection() == collection)
+            {
+                change
+                    .get_or_insert_with(|| ItemChanges::new(collection))
+                    .put(&location.key(*number), message);
             }
             change
         };
@@ -286,7 +292,9 @@ impl Moves {
 
     fn change_of_ids(&self, collection: CollectionId, first: Number) -> Option<ItemChanges> {
         let mut change = None;
-        for (location, number) in self.removed.iter().filter(|(location, _)| location.id_collection() == collection) {
+        for (location, number) in
+            self.removed.iter().filter(|(location, _)| location.id_collection() == collection)
+        {
             change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.id_key(*number));
         }
         for (nth, (location, message)) in self.added.iter().enumerate() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::requests::Receipt;
-use super::{Fill, DurableMessage, Number, MessageLocation};
+use super::{DurableMessage, Fill, MessageLocation, Number};
 use crate::backoff::Backoff;
 use crate::{MonotonicTime, SortedMap, UnixMillis};
 
@@ -163,6 +163,9 @@ impl Outbox {
 
     /// Time since which the first message of a lane has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
-        self.lanes.values().filter_map(|lane| Some(DurableMessage::decode(&lane.letters.front()?.1)?.since)).min()
+        self.lanes
+            .values()
+            .filter_map(|lane| Some(DurableMessage::decode(&lane.letters.front()?.1)?.since))
+            .min()
     }
 }

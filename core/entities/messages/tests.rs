@@ -40,7 +40,12 @@ fn a_message_returns_once_and_only_to_an_entity() {
 
 #[test]
 fn moves_and_marks_read_back() {
-    let trays = [MessageLocation::Outbox(3), MessageLocation::Inbox, MessageLocation::Delayed(UnixMillis(8)), MessageLocation::Dead];
+    let trays = [
+        MessageLocation::Outbox(3),
+        MessageLocation::Inbox,
+        MessageLocation::Delayed(UnixMillis(8)),
+        MessageLocation::Dead,
+    ];
     let marks = Marks {
         accepted: [(2, Number(9)), (3, Number(8))].into(),
         tallies: [(3, Tally { count: 5, gap: Gap { without_cause: 6, missing: 7 } })].into(),
@@ -79,7 +84,10 @@ fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_message() {
     assert_eq!(targets(outbox.take_batches(at(0))), [(1, 1), (2, 1)]);
     assert_eq!(outbox.handle_receipt(at(1), 1, None), []);
     let full = Receipt { full: [("b/2".to_owned(), Fill::Full)].into() };
-    assert_eq!(outbox.handle_receipt(at(1), 2, Some(full.clone())), [(MessageLocation::Outbox(2), Number(2))]);
+    assert_eq!(
+        outbox.handle_receipt(at(1), 2, Some(full.clone())),
+        [(MessageLocation::Outbox(2), Number(2))]
+    );
     assert_eq!((outbox.fill(2, "b/2"), outbox.fill(2, "b/3")), (Fill::Full, Fill::Open));
     outbox.push(2, Number(3), Bytes::new());
     assert_eq!(targets(outbox.take_batches(at(2))), [(2, 1)]);

@@ -97,7 +97,11 @@ impl ClusterCopy {
         self.update_config(version, kept.map(|(key, entry)| (key.clone(), entry.clone())).collect())
     }
 
-    fn update_config(&mut self, version: Option<ConfigVersion>, config: Vec<(Key, ConfigurationEntry)>) -> bool {
+    fn update_config(
+        &mut self,
+        version: Option<ConfigVersion>,
+        config: Vec<(Key, ConfigurationEntry)>,
+    ) -> bool {
         let is_news = self.config_version.is_none() || self.config != config;
         self.config_version = version;
         self.config = config;

@@ -19,9 +19,9 @@
 //! and a node gets no further retries until it has confirmed the last ones: see `audits`.
 
 mod audits;
-mod permanently_failed_children;
 mod history;
 mod node_selection;
+mod permanently_failed_children;
 mod reports;
 mod restarts;
 mod shard_placement;
@@ -34,9 +34,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::audits::Audit;
-use self::permanently_failed_children::PermanentlyFailedChildren;
 use self::history::History;
 pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
+use self::permanently_failed_children::PermanentlyFailedChildren;
 pub(crate) use self::reports::FAILURE_LEN_MAX;
 pub use self::restarts::ChildTrouble;
 use self::shard_placement::SetState;
@@ -260,7 +260,12 @@ impl StartCommands {
     }
 
     /// Processes a change that W replicas hold. `directory` already contains it.
-    pub fn handle_applied(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) -> Vec<Action> {
+    pub fn handle_applied(
+        &mut self,
+        now: MonotonicTime,
+        directory: &Directory,
+        change: &Change,
+    ) -> Vec<Action> {
         self.record_applied(now, directory, change);
         self.handle_tick(now, directory)
     }

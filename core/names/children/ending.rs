@@ -17,7 +17,7 @@ pub use self::note::{Cause, Note, Register};
 use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
-use crate::names::children::tree::{self, Phase, ClaimStage};
+use crate::names::children::tree::{self, ClaimStage, Phase};
 use crate::names::children::{declaration, permanently_failed, records, saved, schedules, shards};
 use crate::names::registry::directory::{Change, restarts_without_node};
 use crate::names::registry::request::Request;

@@ -32,12 +32,14 @@ impl InstanceLog {
             return;
         }
 
-        let is_current = |name, claim_number| directory.get(name).is_some_and(|claim| claim.number == claim_number);
+        let is_current =
+            |name, claim_number| directory.get(name).is_some_and(|claim| claim.number == claim_number);
         match change {
             Change::Started { name, claim_number, .. } if is_current(name, *claim_number) => {
                 self.add(directory, name, None);
             }
-            Change::Unassigned { name, claim_number, reason, .. } | Change::Released { name, claim_number, reason }
+            Change::Unassigned { name, claim_number, reason, .. }
+            | Change::Released { name, claim_number, reason }
                 if is_current(name, *claim_number) =>
             {
                 self.add(directory, name, Some(reason.clone()));

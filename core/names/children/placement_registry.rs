@@ -108,8 +108,10 @@ impl PlacementRegistry {
             });
         };
         let selected = catch_unwind(AssertUnwindSafe(|| own.pick_by_traits(request, traits)));
-        let selected = selected
-            .map_err(|panic| PlacementError::Panicked { name: name.clone(), reason: panic_message(&*panic) })?;
+        let selected = selected.map_err(|panic| PlacementError::Panicked {
+            name: name.clone(),
+            reason: panic_message(&*panic),
+        })?;
         let count = request.candidates.len();
         match selected {
             Some(at) if at >= count => Err(PlacementError::OutOfRange { name: name.clone(), at, count }),

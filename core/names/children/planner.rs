@@ -57,7 +57,15 @@ impl ChildFacts {
         // A temporary child is meant to run only once.
         let is_pinned =
             child.spec.restart == Restart::Temporary || matches!(child.status, ChildStatus::Starting { .. });
-        Self { name, number: claim_number, spec: Arc::clone(&child.spec), node, cost: 1, is_pinned, is_busy: false }
+        Self {
+            name,
+            number: claim_number,
+            spec: Arc::clone(&child.spec),
+            node,
+            cost: 1,
+            is_pinned,
+            is_busy: false,
+        }
     }
 }
 

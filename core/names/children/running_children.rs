@@ -103,8 +103,12 @@ impl ChildCommand {
     /// Names of the children that run, or are to run, on the receiving node.
     fn names(&self) -> Vec<(&Name, FencingToken)> {
         match self {
-            Self::Start { name, claim_number, .. } | Self::Stop { name, claim_number, .. } => vec![(name, *claim_number)],
-            Self::Audit { running, .. } => running.iter().map(|(name, claim_number)| (name, *claim_number)).collect(),
+            Self::Start { name, claim_number, .. } | Self::Stop { name, claim_number, .. } => {
+                vec![(name, *claim_number)]
+            }
+            Self::Audit { running, .. } => {
+                running.iter().map(|(name, claim_number)| (name, *claim_number)).collect()
+            }
             Self::Acknowledge { .. } => Vec::new(),
         }
     }
@@ -389,7 +393,8 @@ impl RunningChildren {
                     match self.instances.get_mut(&id) {
                         Some(instance) => instance.stop(id, moves, &mut actions),
                         None => {
-                            let report = NodeReport::Ended { name, claim_number, exit: None, handover_state: None };
+                            let report =
+                                NodeReport::Ended { name, claim_number, exit: None, handover_state: None };
                             actions.push(Action::Report { directory, report });
                         }
                     }
@@ -405,7 +410,9 @@ impl RunningChildren {
                     for (name, claim_number) in running {
                         let known = self.instances.get(&InstanceId { directory, number: claim_number });
                         let report = match known.map(|instance| &instance.state) {
-                            None => NodeReport::Ended { name, claim_number, exit: None, handover_state: None },
+                            None => {
+                                NodeReport::Ended { name, claim_number, exit: None, handover_state: None }
+                            }
                             Some(State::Ended(report)) => report.clone(),
                             Some(State::Starting { .. } | State::Running { .. } | State::Stopping) => {
                                 continue;
@@ -460,7 +467,8 @@ impl RunningChildren {
         match stop {
             Some(moves) => instance.stop(id, moves, &mut actions),
             None => {
-                let report = NodeReport::Started { name: instance.name.clone(), claim_number: id.number, actor };
+                let report =
+                    NodeReport::Started { name: instance.name.clone(), claim_number: id.number, actor };
                 actions.push(Action::Report { directory: id.directory, report });
             }
         }
@@ -482,8 +490,12 @@ impl RunningChildren {
             return Vec::new();
         }
         let Some(instance) = self.instances.get(&id) else { return Vec::new() };
-        let report =
-            NodeReport::Ended { name: instance.name.clone(), claim_number: id.number, exit: Some(exit), handover_state };
+        let report = NodeReport::Ended {
+            name: instance.name.clone(),
+            claim_number: id.number,
+            exit: Some(exit),
+            handover_state,
+        };
         self.end(id, report)
     }
 
@@ -492,7 +504,8 @@ impl RunningChildren {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Normal, None);
         };
-        let report = NodeReport::Restarted { name: instance.name.clone(), claim_number: id.number, handover_state };
+        let report =
+            NodeReport::Restarted { name: instance.name.clone(), claim_number: id.number, handover_state };
         self.end(id, report)
     }
 
@@ -501,7 +514,12 @@ impl RunningChildren {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Failed(reason), None);
         };
-        let report = NodeReport::Refused { name: instance.name.clone(), claim_number: id.number, reason, handover_state };
+        let report = NodeReport::Refused {
+            name: instance.name.clone(),
+            claim_number: id.number,
+            reason,
+            handover_state,
+        };
         self.end(id, report)
     }
 

@@ -18,7 +18,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::forest::{ForestEntry, Forest, NoteEntry, Plan, ClaimStage};
+pub use self::forest::{ClaimStage, Forest, ForestEntry, NoteEntry, Plan};
 use crate::encoding;
 use crate::ids::PartitionId;
 use crate::names::children::ending::Cause;

@@ -252,7 +252,9 @@ impl Directory {
         let events = match change {
             Change::Claimed { name, holder, value } => self.apply_claimed(name, holder, value),
             Change::Updated { name, claim_number: number, value } => self.apply_updated(name, *number, value),
-            Change::Released { name, claim_number: number, reason } => self.apply_released(name, *number, reason.clone()),
+            Change::Released { name, claim_number: number, reason } => {
+                self.apply_released(name, *number, reason.clone())
+            }
             Change::ChildAdded { name, spec, value } => {
                 if !self.names.contains_key(name) {
                     let number = self.next_number();
@@ -278,8 +280,12 @@ impl Directory {
                 }
                 Vec::new()
             }
-            Change::Started { name, claim_number: number, actor } => self.apply_started(name, *number, *actor),
-            Change::Stopping { name, claim_number: number, moves } => self.apply_stopping(name, *number, *moves),
+            Change::Started { name, claim_number: number, actor } => {
+                self.apply_started(name, *number, *actor)
+            }
+            Change::Stopping { name, claim_number: number, moves } => {
+                self.apply_stopping(name, *number, *moves)
+            }
             Change::Unassigned { name, claim_number: number, reason, handover_state } => {
                 self.apply_unassigned(name, *number, reason, handover_state.as_ref())
             }
@@ -316,10 +322,20 @@ impl Directory {
             index.add(name, &claim);
         }
         free.insert(claim);
-        vec![DirectoryEvent::Registered { name: name.clone(), claim_number, holder: holder.clone(), kind: None }]
+        vec![DirectoryEvent::Registered {
+            name: name.clone(),
+            claim_number,
+            holder: holder.clone(),
+            kind: None,
+        }]
     }
 
-    fn apply_updated(&mut self, name: &Name, claim_number: FencingToken, value: &Bytes) -> Vec<DirectoryEvent> {
+    fn apply_updated(
+        &mut self,
+        name: &Name,
+        claim_number: FencingToken,
+        value: &Bytes,
+    ) -> Vec<DirectoryEvent> {
         let Some(claim) = self.names.get_mut(name).filter(|claim| claim.number == claim_number) else {
             return Vec::new();
         };
@@ -327,7 +343,12 @@ impl Directory {
         vec![DirectoryEvent::Updated { name: name.clone(), claim_number }]
     }
 
-    fn apply_released(&mut self, name: &Name, claim_number: FencingToken, reason: Reason) -> Vec<DirectoryEvent> {
+    fn apply_released(
+        &mut self,
+        name: &Name,
+        claim_number: FencingToken,
+        reason: Reason,
+    ) -> Vec<DirectoryEvent> {
         if self.names.get(name).is_none_or(|claim| claim.number != claim_number) {
             return Vec::new();
         }
@@ -360,7 +381,12 @@ impl Directory {
         vec![DirectoryEvent::Registered { name: name.clone(), claim_number, holder, kind }]
     }
 
-    fn apply_stopping(&mut self, name: &Name, claim_number: FencingToken, moves: bool) -> Vec<DirectoryEvent> {
+    fn apply_stopping(
+        &mut self,
+        name: &Name,
+        claim_number: FencingToken,
+        moves: bool,
+    ) -> Vec<DirectoryEvent> {
         let Some(child) = self.child(name, claim_number) else { return Vec::new() };
         let (holder, node) = match &child.status {
             // A waiting child has no instance to stop: it is released, or keeps waiting.

@@ -68,7 +68,9 @@ pub fn validate_reopen(directory: &Directory, key: &Name, era: Era, vacated: &[N
         let number = claim.number;
         let reason = Reason::NodeDown;
         changes.push(match restarts_without_node(child) {
-            true => Change::Unassigned { name, claim_number: number, reason, handover_state: Some(Bytes::new()) },
+            true => {
+                Change::Unassigned { name, claim_number: number, reason, handover_state: Some(Bytes::new()) }
+            }
             false => Change::Released { name, claim_number: number, reason },
         });
     }

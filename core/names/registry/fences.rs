@@ -44,7 +44,9 @@ impl Fences {
     /// Returns the token of a claim's number.
     #[inline]
     pub fn token(&self, claim_number: FencingToken) -> FencingToken {
-        FencingToken(claim_number.0.saturating_add(self.offset_of(claim_number).map_or(0, |offset| offset.added)))
+        FencingToken(
+            claim_number.0.saturating_add(self.offset_of(claim_number).map_or(0, |offset| offset.added)),
+        )
     }
 
     #[inline]

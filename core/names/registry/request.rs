@@ -12,7 +12,7 @@ use crate::names::children::jobs::JobOrder;
 use crate::names::children::saved::Saved;
 use crate::names::children::shards;
 use crate::names::children::specification::Specification;
-use crate::names::children::tree::{TreeCommand, Record};
+use crate::names::children::tree::{Record, TreeCommand};
 use crate::names::name::Name;
 use crate::names::registry::claim::{ActorAddress, FencingToken, Reason};
 use crate::names::registry::directory::Refused;

@@ -13,7 +13,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, LogEntry, Expiry, KindId, KindIndex};
+use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, Expiry, KindId, KindIndex, LogEntry};
 use crate::encoding::Encoding;
 use crate::ids::{Epoch, Kind, Version};
 use crate::partitions::identity::{
@@ -500,7 +500,8 @@ mod tests {
         prop_oneof![
             any::<u128>().prop_map(|nonce| LogEntry::OpenSession { nonce }),
             expiries().prop_map(LogEntry::Expire),
-            (identities(), many_changes()).prop_map(|(identity, changes)| LogEntry::Step { identity, changes }),
+            (identities(), many_changes())
+                .prop_map(|(identity, changes)| LogEntry::Step { identity, changes }),
             (identities(), many_changes(), replies())
                 .prop_map(|(identity, changes, reply)| LogEntry::Completed { identity, changes, reply }),
             many_changes().prop_map(LogEntry::Changes),

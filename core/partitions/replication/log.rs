@@ -176,7 +176,13 @@ impl<E: Payload> Log<E> {
 
     /// Entries from `first` to `last`: at most `entries_max`, and at most `bytes_max` bytes. The first entry may exceed
     /// the size.
-    pub(super) fn batch(&self, first: u64, last: u64, entries_max: usize, bytes_max: usize) -> Vec<ReplicatedEntry<E>> {
+    pub(super) fn batch(
+        &self,
+        first: u64,
+        last: u64,
+        entries_max: usize,
+        bytes_max: usize,
+    ) -> Vec<ReplicatedEntry<E>> {
         let Some(from) =
             first.checked_sub(self.start.sequence + 1).and_then(|from| usize::try_from(from).ok())
         else {

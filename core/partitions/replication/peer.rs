@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::log::{Log, Payload};
 use super::wire::Request;
 use super::{LogPosition, Record, ReplicaId};
-use crate::ids::{StoreId, NodeName};
+use crate::ids::{NodeName, StoreId};
 use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::MonotonicTime;
@@ -179,7 +179,10 @@ impl Peer {
 
     /// True if the replica has acknowledged the log up to `end`, and knows that all of it is committed.
     pub(super) fn has_all(&self, end: u64) -> bool {
-        self.sealed && self.stage == CatchUpStage::Streaming && self.acked == end && !self.lacks_commit_index(end)
+        self.sealed
+            && self.stage == CatchUpStage::Streaming
+            && self.acked == end
+            && !self.lacks_commit_index(end)
     }
 
     pub(super) fn needs_retry(&self, now: MonotonicTime, retry_every: Duration) -> bool {

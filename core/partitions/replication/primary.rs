@@ -21,7 +21,7 @@ mod takeover;
 use std::time::Duration;
 
 use super::log::Payload;
-use super::peer::{BatchLimits, Peer, CatchUpStage};
+use super::peer::{BatchLimits, CatchUpStage, Peer};
 use super::replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, WriteNumber};
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Change, Config, LogPosition, Record, ReplicaId};
@@ -287,7 +287,11 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Processes another primary's request to this node's replica. If that primary is newer, this epoch is over.
-    pub fn handle_request(&mut self, now: MonotonicTime, request: Request<E>) -> (DeferredReply<E>, Vec<Action<E>>) {
+    pub fn handle_request(
+        &mut self,
+        now: MonotonicTime,
+        request: Request<E>,
+    ) -> (DeferredReply<E>, Vec<Action<E>>) {
         let mut actions = Vec::new();
         let reply = self.own.handle_request(now, &self.config, request);
         if *self.own.sealed_fence() != self.fence {
@@ -417,8 +421,9 @@ impl<E: Payload> Primary<E> {
         let retry_every = self.config.retry_every;
         for at in 0..self.peers.len() {
             let peer = &mut self.peers[at];
-            let is_late =
-                peer.stage == CatchUpStage::Streaming && peer.in_flight() > 0 && peer.needs_retry(now, retry_every);
+            let is_late = peer.stage == CatchUpStage::Streaming
+                && peer.in_flight() > 0
+                && peer.needs_retry(now, retry_every);
             if is_late
                 && !peer.retry_timer.is_some_and(|sent_by| can_arrive(&peer.node, Awaited::Ack { sent_by }))
             {

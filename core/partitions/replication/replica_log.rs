@@ -17,8 +17,8 @@ mod writes;
 
 use super::log::{Log, Payload};
 use super::wire::{Reply, Request, StateSnapshotHeader};
-use super::{Config, ReplicatedEntry, LogPosition, ReplicaId};
-use crate::ids::{Epoch, Generation, StoreId, PartitionId};
+use super::{Config, LogPosition, ReplicaId, ReplicatedEntry};
+use crate::ids::{Epoch, Generation, PartitionId, StoreId};
 use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::MonotonicTime;
@@ -121,7 +121,12 @@ impl<E: Payload> ReplicaLog<E> {
     /// `acks` is the value in the last write. The replica keeps its store id if its data are complete (`is_complete`),
     /// or if it acknowledged only entries that were on disk. Otherwise it gets the store id `new_store_id`, which must
     /// never have been used before, because acknowledged entries may be lost.
-    pub fn restore(stored: SavedReplica<E>, acks: AckPolicy, is_complete: bool, new_store_id: StoreId) -> Self {
+    pub fn restore(
+        stored: SavedReplica<E>,
+        acks: AckPolicy,
+        is_complete: bool,
+        new_store_id: StoreId,
+    ) -> Self {
         let mut log = Log::new(stored.start);
         stored.entries.into_iter().for_each(|entry| log.push(entry));
 
@@ -151,7 +156,12 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     /// Processes a primary's request.
-    pub fn handle_request(&mut self, now: MonotonicTime, config: &Config, request: Request<E>) -> DeferredReply<E> {
+    pub fn handle_request(
+        &mut self,
+        now: MonotonicTime,
+        config: &Config,
+        request: Request<E>,
+    ) -> DeferredReply<E> {
         let fence = *request.fence();
         // Every request seals, because a replica may have missed the `Seal` of this primary (R1).
         if let Err(sealed_fence) = self.seal(fence) {

@@ -1,7 +1,10 @@
 //! How a primary describes its partition, for display.
 
 use super::log::Payload;
-use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, PrimaryReport, SealProgress, PartitionState};
+use super::{
+    CopyReport, CopyState, LogPosition, PartitionState, Phase, Primary, PrimaryReport, ReplicaId,
+    SealProgress,
+};
 use crate::ids::NodeName;
 
 impl<E: Payload> Primary<E> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::*;
 use crate::check;
-use crate::ids::{Epoch, Generation, StoreId, NodeName, PartitionId, Revision};
+use crate::ids::{Epoch, Generation, NodeName, PartitionId, Revision, StoreId};
 use crate::partitions::fence::Fence;
 use crate::time::MonotonicTime;
 

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ReplicatedEntry, LogPosition, ReplicaId};
+use super::{LogPosition, ReplicaId, ReplicatedEntry};
 use crate::ids::StoreId;
 use crate::partitions::fence::Fence;
 

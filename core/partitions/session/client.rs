@@ -231,7 +231,8 @@ impl SessionClient {
     /// True if a reply to this request would produce no actions, so that the current time isn't needed to handle it.
     #[inline]
     pub fn ends_quietly(&self, ticket: RequestTicket) -> bool {
-        self.waiting.is_empty() && (self.previous_len == 0 || self.sent[self.previous_len - 1].ticket < ticket)
+        self.waiting.is_empty()
+            && (self.previous_len == 0 || self.sent[self.previous_len - 1].ticket < ticket)
     }
 
     /// The deadline of a request has passed. The caller receives an error.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{RecordedResult, Sessions};
-use crate::partitions::entry::{EXPIRED_MAX, LogEntry, Expiry};
+use crate::partitions::entry::{EXPIRED_MAX, Expiry, LogEntry};
 use crate::partitions::identity::LogPosition;
 use crate::partitions::request::MessageId;
 

@@ -155,7 +155,8 @@ impl<'a> ErasableReply<'a> {
     /// Returns the row with an error in place of the reply. It expires at the same time.
     pub fn erase(&self) -> Row {
         let reason = Failure::new(Cause::ReplyErased, REPLY_ERASED);
-        let error = if self.is_rejection { CallError::Rejected(reason) } else { CallError::WorkerFailed(reason) };
+        let error =
+            if self.is_rejection { CallError::Rejected(reason) } else { CallError::WorkerFailed(reason) };
         let mut reply = BytesMut::new();
         put_reply(&mut reply, &Err(error));
         Row::put(self.row.key(), &[&self.row.value()[..self.start], &reply[..]])

@@ -23,7 +23,7 @@ use super::key_rows::{KeyRow, KeyRows};
 use super::keys::{FirstUse, KeyConflict, KeyNote};
 use super::resting::RESTING_SHARE;
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
-use crate::partitions::entry::{EXPIRED_MAX, LogEntry, Expiry};
+use crate::partitions::entry::{EXPIRED_MAX, Expiry, LogEntry};
 use crate::partitions::identity::{
     KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
@@ -272,7 +272,12 @@ impl OpenRequests {
     }
 
     /// Records activity of a session's client, and the requests that it still waits for.
-    fn record_activity(&mut self, now: MonotonicTime, session: SessionId, lowest: u64) -> &mut ClientActivity {
+    fn record_activity(
+        &mut self,
+        now: MonotonicTime,
+        session: SessionId,
+        lowest: u64,
+    ) -> &mut ClientActivity {
         let client = self.clients.entry(session).or_insert_with(|| ClientActivity::new(now));
         client.last_contact = client.last_contact.max(now);
         client.forget_below(lowest);
@@ -334,7 +339,13 @@ impl OpenRequests {
     }
 
     /// The client is alive and has received all replies below `lowest`.
-    pub fn handle_acknowledged(&mut self, now: MonotonicTime, sessions: &Sessions, session: SessionId, lowest: u64) {
+    pub fn handle_acknowledged(
+        &mut self,
+        now: MonotonicTime,
+        sessions: &Sessions,
+        session: SessionId,
+        lowest: u64,
+    ) {
         if sessions.is_open(session) {
             self.record_activity(now, session, lowest);
         }

@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::client::{Attempt, AttemptFailure, Action, RequestTicket, SessionClient};
+use super::client::{Action, Attempt, AttemptFailure, RequestTicket, SessionClient};
 use super::open_requests::{OpenDecision, OpenRequests};
 use super::*;
 use crate::ids::Epoch;
@@ -453,7 +453,11 @@ fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_rejected_it() {
     {
         let mut log = KeyedLog::new(default_limits());
         let reply = Err(CallError::Rejected(reason.into()));
-        log.append(&LogEntry::Completed { identity: with_bytes(b"first"), changes: Changes::default(), reply });
+        log.append(&LogEntry::Completed {
+            identity: with_bytes(b"first"),
+            changes: Changes::default(),
+            reply,
+        });
         assert_eq!(log.send("ann", 1, b"first") == Ok(RequestVerdict::Run), is_runtime_rejection);
         assert_ne!(log.send("ann", 1, b"first"), Ok(RequestVerdict::Run));
     }

@@ -7,7 +7,7 @@ use tumen_core::cluster::membership::member::{Member, NodeInfo, Status, Zone};
 use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::cluster::replication::replica_set::ReplicaId;
 use tumen_core::ids::{
-    Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, StoreId, NodeBoot, NodeName, Term, Version,
+    Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, NodeBoot, NodeName, StoreId, Term, Version,
 };
 use tumen_core::partitioner::Partitioner;
 use tumen_core::time::UnixMillis;

@@ -29,7 +29,10 @@ const RELEASED: &[(&str, RejectReason)] = &[
                  fingerprint 00000000000000ff",
         RejectReason::KeyUndecided(Fingerprint(255)),
     ),
-    ("there is no such message, or this order doesn't apply to it; nothing changed", RejectReason::NoSuchMessage),
+    (
+        "there is no such message, or this order doesn't apply to it; nothing changed",
+        RejectReason::NoSuchMessage,
+    ),
     (
         "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` \
                  of version 0.1.2 or later",
@@ -78,7 +81,8 @@ fn sent(error: &CallError, reads_fields: bool) -> CallError {
 fn released_texts_keep_their_meaning() {
     for &(text, rejection) in RELEASED {
         assert_eq!(failure::read(text).refusal(), Some(rejection), "{text}");
-        let is_about_backup = matches!(rejection, RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost);
+        let is_about_backup =
+            matches!(rejection, RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost);
         let recognised = failure::backup_rejection(&format!("rejected: {text}"));
         assert_eq!(recognised, is_about_backup.then_some(rejection), "{text}");
     }

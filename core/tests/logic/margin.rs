@@ -13,7 +13,7 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::Departure;
 use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::cluster::replication::quorum_floor::Floor;
-use tumen_core::ids::{Boot, GroupId, Kind, StoreId, NodeName, PartitionId};
+use tumen_core::ids::{Boot, GroupId, Kind, NodeName, PartitionId, StoreId};
 use tumen_core::random::mix;
 use tumen_core::time::MonotonicTime;
 

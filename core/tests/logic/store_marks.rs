@@ -3,7 +3,7 @@
 use tumen_core::cluster::consensus::lease;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::recovery::store_rollback::KnownStores;
-use tumen_core::ids::{Boot, StoreId, NodeBoot};
+use tumen_core::ids::{Boot, NodeBoot, StoreId};
 use tumen_core::storage::StoreMark;
 
 use crate::clusters::{name, snapshot};

@@ -3,7 +3,7 @@
 use tumen_core::cluster::consensus::voters::{self, MemberState, Spreading, Voters};
 use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::membership::member::Status;
-use tumen_core::ids::{Boot, StoreId, NodeBoot, Term};
+use tumen_core::ids::{Boot, NodeBoot, StoreId, Term};
 use tumen_core::random::mix;
 use tumen_core::time::MonotonicTime;
 
@@ -18,7 +18,10 @@ fn at(seconds: u64) -> MonotonicTime {
 
 fn members(zones: &str) -> Vec<MemberState> {
     let members = snapshot(zones, 1).members;
-    (0..).zip(&members).map(|(number, member)| MemberState::new(member, Some(StoreId(number)), true)).collect()
+    (0..)
+        .zip(&members)
+        .map(|(number, member)| MemberState::new(member, Some(StoreId(number)), true))
+        .collect()
 }
 
 fn votes(numbers: &[usize]) -> Voters {

@@ -86,8 +86,11 @@ async fn read_directory(
     after: Bytes,
     page: &mut Page,
 ) -> Result<Option<Bytes>> {
-    let query =
-        if *subject == RecordScope::Meta { DirectoryQuery::Meta(after) } else { DirectoryQuery::Children(after) };
+    let query = if *subject == RecordScope::Meta {
+        DirectoryQuery::Meta(after)
+    } else {
+        DirectoryQuery::Children(after)
+    };
     let DirectoryPage { meta, children } = node.cuts().read_directory(cut, directory, &query).await?;
 
     let mut last = None;

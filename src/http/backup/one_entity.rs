@@ -124,7 +124,9 @@ fn read_upload(
         match ExportPart::decode(&change.0).ok_or_else(|| invalid("a record is damaged"))? {
             ExportPart::Letter { change, .. } => {
                 for (location, number, bytes) in ExportPart::messages_in(change) {
-                    messages.extend(DurableMessage::decode(&bytes).and_then(|it| Found::of(&id, location, number, &it)));
+                    messages.extend(
+                        DurableMessage::decode(&bytes).and_then(|it| Found::of(&id, location, number, &it)),
+                    );
                 }
             }
             part if part.id() != id => {}
@@ -146,7 +148,9 @@ fn read_upload(
 }
 
 impl Report {
-    fn of(EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys }: EntityRestoreOutcome) -> Self {
+    fn of(
+        EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys }: EntityRestoreOutcome,
+    ) -> Self {
         let all = messages.iter().filter_map(Pending::of);
         let (unknown, pending) = all.partition(|it| matches!(it.fate, Fate::Unknown | Fate::MaybeDropped));
         Self {

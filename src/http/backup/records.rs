@@ -192,7 +192,8 @@ impl Page {
 
     /// Reads the next records after a key, or the first ones if the key is empty.
     pub(super) async fn read(node: &Node, subject: &RecordScope, after: Bytes) -> Result<Self> {
-        if matches!(subject, RecordScope::Meta | RecordScope::Children) && node.names().table().awaits_copy() {
+        if matches!(subject, RecordScope::Meta | RecordScope::Children) && node.names().table().awaits_copy()
+        {
             node.cuts().wait_for_directories(&node.cuts().places()).await?;
         }
 
@@ -204,9 +205,14 @@ impl Page {
                     node.backups().read_parts(kind, *partition, after, PAGE_LEN).await?,
                 )?;
             }
-            RecordScope::Keys => return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID")),
+            RecordScope::Keys => {
+                return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID"));
+            }
             RecordScope::Messages(cut, partition) => {
-                page.push_parts(*partition, node.message_snapshots().read_consistent_snapshot(*cut, *partition, &after).await?)?;
+                page.push_parts(
+                    *partition,
+                    node.message_snapshots().read_consistent_snapshot(*cut, *partition, &after).await?,
+                )?;
             }
             // The whole configuration has at most 4 MiB.
             RecordScope::Config => {

@@ -93,7 +93,9 @@ pub(super) async fn restore(
                 .iter()
                 .try_for_each(|record| check_mapping(node, record))
                 .map_err(|reason| without_records(reason.into()))?;
-            wait_for_ending_children(node, existing).await.map_err(|reason| without_records(reason.into()))?;
+            wait_for_ending_children(node, existing)
+                .await
+                .map_err(|reason| without_records(reason.into()))?;
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
         RecordScope::Children => {
@@ -104,13 +106,19 @@ pub(super) async fn restore(
                 }
             }
             records.retain(|record| selection.has_name(&record.name.0));
-            wait_for_ending_children(node, existing).await.map_err(|reason| without_records(reason.into()))?;
+            wait_for_ending_children(node, existing)
+                .await
+                .map_err(|reason| without_records(reason.into()))?;
             write_each(records, |record| restore_child(node, record, existing)).await
         }
-        RecordScope::Names | RecordScope::Keys | RecordScope::Worker(..) | RecordScope::Messages(..) => Err(without_records(
-            Error::refused("names cannot be restored, because each belongs to the actor that registered it")
+        RecordScope::Names | RecordScope::Keys | RecordScope::Worker(..) | RecordScope::Messages(..) => {
+            Err(without_records(
+                Error::refused(
+                    "names cannot be restored, because each belongs to the actor that registered it",
+                )
                 .into(),
-        )),
+            ))
+        }
     }
 }
 
@@ -135,7 +143,8 @@ fn follow_rename(node: &Node, record: &mut ValueRecord) {
         record.value.0 = Saved::brought(name, previous.state).encode();
     } else if schedules::is_key(&key) {
         let declared = node.names().table().declarations(directory_of(&key));
-        let previous = declared.iter().find(|it| it.renamed_to.is_some() && schedules::key_of(&it.name) == key);
+        let previous =
+            declared.iter().find(|it| it.renamed_to.is_some() && schedules::key_of(&it.name) == key);
         if let Some(name) = previous.and_then(|previous| renamed(node, &previous.name)) {
             record.key.0 = Bytes::copy_from_slice(schedules::key_of(&name).as_bytes());
         }

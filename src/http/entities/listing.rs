@@ -91,7 +91,8 @@ pub(crate) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Resp
                     ),
                 },
                 Some(Err(reason)) => (
-                    json!(crate::http::shapes::ErrorBody::unchanged(reason.code(), reason.to_string())).to_string(),
+                    json!(crate::http::shapes::ErrorBody::unchanged(reason.code(), reason.to_string()))
+                        .to_string(),
                     None,
                 ),
                 None if skipped == 0 => (json!({ "end": count }).to_string(), None),

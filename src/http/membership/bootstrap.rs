@@ -14,7 +14,8 @@ use crate::http::workers::calls::segment;
 pub(crate) async fn bootstrap_cluster(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
-    let reason = "this node does not wait for members of a former cluster; GET /ready returns what it waits for";
+    let reason =
+        "this node does not wait for members of a former cluster; GET /ready returns what it waits for";
     respond(app.node.admin().found_without_missing(), "not_waiting", reason)
 }
 

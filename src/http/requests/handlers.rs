@@ -41,6 +41,8 @@ pub(crate) fn put<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>
     routing::put(AnyHandler::new(handler))
 }
 
-pub(crate) fn delete<T>(handler: impl Handler<T, AppState, Future = ResponseFuture>) -> MethodRouter<AppState> {
+pub(crate) fn delete<T>(
+    handler: impl Handler<T, AppState, Future = ResponseFuture>,
+) -> MethodRouter<AppState> {
     routing::delete(AnyHandler::new(handler))
 }

@@ -14,7 +14,9 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::Preview;
 use tumen_core::cluster::placement::snapshot::{Assignment, Mode, Snapshot};
 use tumen_core::partitioner::Partitioner;
-use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, PrimaryReport, PartitionState};
+use tumen_core::partitions::replication::{
+    CopyReport, CopyState, LogPosition, PartitionState, PrimaryReport, ReplicaId,
+};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 use tumen_core::wire::stable_hash;
 use tumen_core::{Epoch, NodeName, PartitionId, Term};

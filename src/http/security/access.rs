@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision};
+use tumen_core::supervision::{ActorName, HandlerKind, Role, Supervision};
 
 use crate::error::{Error, Result};
 use crate::http::entities::indexes;
@@ -248,8 +248,11 @@ impl Access {
         let name = ActorName::new(Role::Callback, "authorize", "");
         let watched = node.runtime().lease_guard().actor_tracker().watch(name, Supervision::new());
         let decision = pin!(async { hook(self).await });
-        let decided =
-            watched.run(HandlerKind::Other, decision).without_lease().within(node.config().call_deadline).await;
+        let decided = watched
+            .run(HandlerKind::Other, decision)
+            .without_lease()
+            .within(node.config().call_deadline)
+            .await;
         // The text of a panic is in the log. It is not for a client that nobody has admitted.
         decided.unwrap_or_else(|_| Err(CallError::NotReady.into()))
     }

@@ -19,7 +19,7 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use super::kv;
-use super::streams::{StreamSlot, respond_to_reconnect, opening_for};
+use super::streams::{StreamSlot, opening_for, respond_to_reconnect};
 use crate::entity::check_understood;
 use crate::error::Error;
 use crate::http::app::AppState;

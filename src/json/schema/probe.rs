@@ -114,12 +114,16 @@ impl Probe<'_> {
     }
 
     fn option<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
-        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else { return Err(ProbeOutcome::Unknown) };
+        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else {
+            return Err(ProbeOutcome::Unknown);
+        };
         visitor.visit_some(rest)
     }
 
     fn newtype<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
-        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else { return Err(ProbeOutcome::Unknown) };
+        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else {
+            return Err(ProbeOutcome::Unknown);
+        };
         visitor.visit_newtype_struct(rest)
     }
 
@@ -201,7 +205,10 @@ struct Elements<'a> {
 impl<'de> SeqAccess<'de> for Elements<'_> {
     type Error = ProbeOutcome;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, ProbeOutcome> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, ProbeOutcome> {
         let Some(before) = self.before else { return Ok(None) };
         self.before = before.checked_sub(1);
         if before == 0 { seed.deserialize(self.rest) } else { sample::of(seed, sample::TEXTS[0]) }.map(Some)

@@ -12,15 +12,17 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::cluster::LeaseGuard;
+use tumen_actors::maintenance_timer;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::child::{ChildStartInfo, actor_name};
 use tumen_actors::supervision::{Reported, StopSignal, WorkOutcome, WorkRun, text_of};
 use tumen_actors::transport::Deadline;
-use tumen_actors::maintenance_timer;
 use tumen_core::NodeBoot;
 use tumen_core::backoff::Backoff;
 use tumen_core::names::children::job_run::{AttemptResult, RunOutcome};
-use tumen_core::names::children::schedules::{JobHistory, ScheduleProgress, ScheduleRecord, Times, Turn, key_of};
+use tumen_core::names::children::schedules::{
+    JobHistory, ScheduleProgress, ScheduleRecord, Times, Turn, key_of,
+};
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
@@ -443,7 +445,10 @@ impl Driver {
             if failures == FAILURES_SHOWN {
                 tracing::warn!(name = %self.child, error = reason, "schedule progress cannot be stored, runs are delayed");
                 reported.replace(
-                    self.report(actor.clone(), format!("its schedules wait until they can be stored: {reason}")),
+                    self.report(
+                        actor.clone(),
+                        format!("its schedules wait until they can be stored: {reason}"),
+                    ),
                 );
             }
             maintenance_timer::sleep(RETRY_BACKOFF.after(failures)).await;

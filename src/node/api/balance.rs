@@ -5,7 +5,7 @@ use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::pins::{self, Pins};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot};
-use tumen_core::load::{Balancer, LoadMove, Proposal, MovableUnit};
+use tumen_core::load::{Balancer, LoadMove, MovableUnit, Proposal};
 use tumen_core::names::Name;
 use tumen_core::{NodeName, PartitionId};
 

@@ -10,7 +10,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotAbandoned;
-use tumen_core::partitions::replication::{LogPosition, PrimaryReport, SealProgress, PartitionState};
+use tumen_core::partitions::replication::{LogPosition, PartitionState, PrimaryReport, SealProgress};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{GroupId, PartitionId};
 
@@ -173,7 +173,9 @@ impl Admin<'_> {
             .map(|partition| async move { (partition, self.node.cluster().report(partition).await) });
         let mut reports = reports.buffered(REPORTS_MAX);
         while let Some((partition, report)) = reports.next().await {
-            if report.is_none_or(|report| matches!(report.state, PartitionState::Lost | PartitionState::Stalled)) {
+            if report
+                .is_none_or(|report| matches!(report.state, PartitionState::Lost | PartitionState::Stalled))
+            {
                 found.insert(partition);
             }
         }
@@ -206,7 +208,12 @@ fn rows_or_rejection(
     Err(AskError::NotLost { partition, why: reason }.into())
 }
 
-fn add_replicas(preview: &mut LossPreview, snapshot: &Snapshot, report: &PrimaryReport, remains: &SealProgress) {
+fn add_replicas(
+    preview: &mut LossPreview,
+    snapshot: &Snapshot,
+    report: &PrimaryReport,
+    remains: &SealProgress,
+) {
     preview.state = if report.state == PartitionState::Lost { LossState::Lost } else { LossState::Stalled };
     for (id, last) in remains.survivors.iter().collect_set() {
         let list =

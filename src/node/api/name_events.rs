@@ -165,14 +165,14 @@ fn to_event(node: &Node, change: &DirectoryEvent) -> NameEvent {
             let value = node.lookup(name.as_bytes()).map(|Registration { value, .. }| value);
             NameEvent::Updated { name: name.clone(), fence: *claim_number, value }
         }
-        DirectoryEvent::Unregistered { name, claim_number, holder, reason, will_restart: goes_on, .. } => {
-            NameEvent::Unregistered {
-                name: name.clone(),
-                fence: *claim_number,
-                node: holder.as_ref().map(|holder| holder.node.clone()),
-                reason: reason.clone(),
-                goes_on: *goes_on,
-            }
-        }
+        DirectoryEvent::Unregistered {
+            name, claim_number, holder, reason, will_restart: goes_on, ..
+        } => NameEvent::Unregistered {
+            name: name.clone(),
+            fence: *claim_number,
+            node: holder.as_ref().map(|holder| holder.node.clone()),
+            reason: reason.clone(),
+            goes_on: *goes_on,
+        },
     }
 }

@@ -95,7 +95,8 @@ impl Cuts {
 
     async fn try_take(&self, cut: u64, places: &[PartitionId], within: Duration) -> Result<()> {
         let held = timeout(within, self.hold(cut, places, within)).await;
-        let configuration = held.map_err(|_| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))??;
+        let configuration =
+            held.map_err(|_| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))??;
         self.ask_all(places, |place| self.step(cut, place, Step::Release)).await?;
 
         let marks = self
@@ -165,7 +166,8 @@ impl Cuts {
         }
 
         let from = after[..].try_into().map_or(0, u64::from_le_bytes);
-        let MessageSnapshotPage { parts, more } = self.read(cut, partition, Step::Read(Section::Entities(from))).await?;
+        let MessageSnapshotPage { parts, more } =
+            self.read(cut, partition, Step::Read(Section::Entities(from))).await?;
         let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
         entity_parts(parts, next)
     }

@@ -14,7 +14,7 @@ use tumen_core::entities::backup::one_entity::{
     EntityRestore, Fate, Found, InBackup, Listing, RESTORE_ONE, Step, merge,
 };
 use tumen_core::entities::handlers::origin;
-use tumen_core::entities::messages::{Number, MessageLocation};
+use tumen_core::entities::messages::{MessageLocation, Number};
 use tumen_core::entities::{EntityRecord, WORKER_KIND, split_id};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;

@@ -155,7 +155,10 @@ impl Restores {
 
         let begun = Instant::now();
         let mut delay = RETRY_BACKOFF.first;
-        while names.table().claim(&name).is_some_and(|claim| claim.number == claim_number && claim.node().is_some())
+        while names
+            .table()
+            .claim(&name)
+            .is_some_and(|claim| claim.number == claim_number && claim.node().is_some())
         {
             if begun.elapsed() > within {
                 return Err(Error::failed(format!("the child {name} has not stopped within {within:?}")));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::supervision::Reported;
-use tumen_actors::{task, maintenance_timer};
+use tumen_actors::{maintenance_timer, task};
 use tumen_core::names::children::ending::{self, Cause, Note, Register};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{Name, directory_of};
@@ -148,8 +148,9 @@ fn report(node: &Node, note: &Note) -> Reported {
         Cause::Escalated => "`escalate()` deleted it, and `escalate_keeping_state()` would keep it",
         _ => "another child replaced it or its owner",
     };
-    let detail =
-        format!("{reason}; `tumen children states` lists all, and `tumen children dismiss` clears this warning");
+    let detail = format!(
+        "{reason}; `tumen children states` lists all, and `tumen children dismiss` clears this warning"
+    );
 
     let ChildState { name, kind, .. } = ChildState::of(note);
     let actor = ActorName::new(Role::Child, kind.as_deref().unwrap_or("unknown"), name);

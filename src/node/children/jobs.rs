@@ -8,9 +8,9 @@ pub(crate) mod status;
 
 use std::time::Duration;
 
+use tumen_actors::maintenance_timer;
 use tumen_actors::names::NameFailure;
 use tumen_actors::supervision::Reported;
-use tumen_actors::maintenance_timer;
 use tumen_core::Kind;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::{JobForm, JobOrder, is_named_like};

@@ -9,22 +9,22 @@
 //! Each node that declares the singleton or set remembers the previous version, and the oldest of these nodes acts. So
 //! the next node continues after a crash.
 
-mod first_start;
 mod declared_target;
+mod first_start;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_actors::supervision::Reported;
 use tumen_actors::maintenance_timer;
+use tumen_actors::supervision::Reported;
 use tumen_core::backoff::Backoff;
 use tumen_core::supervision::{ActorName, Trouble};
 
-pub(crate) use self::first_start::delay_outdated;
 pub(crate) use self::declared_target::DeclaredTarget;
 use self::declared_target::Version;
+pub(crate) use self::first_start::delay_outdated;
 use crate::error::Result;
 use crate::node::handle::Node;
 

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_actors::supervision::Reported;
 use tumen_actors::maintenance_timer;
+use tumen_actors::supervision::Reported;
 use tumen_core::names::children::shards::{self, SetCommand};
 use tumen_core::names::{FencingToken, Name, Specification, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
@@ -145,7 +145,8 @@ impl<'a> Keeper<'a> {
         }
         self.reported = None;
         let actor = ActorName::singleton(&spec.kind, &self.name);
-        let reported = self.node.runtime().lease_guard().actor_tracker().report(actor, trouble, detail.clone());
+        let reported =
+            self.node.runtime().lease_guard().actor_tracker().report(actor, trouble, detail.clone());
         self.reported = Some((detail, reported));
     }
 }

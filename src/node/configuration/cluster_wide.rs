@@ -8,7 +8,9 @@ use futures_util::stream;
 use serde::de::DeserializeOwned;
 use tumen_actors::cluster::config_store::ConfigWatch;
 use tumen_actors::node::{ConfigFailure, ConfigWriteStep, Runtime};
-use tumen_core::cluster::configuration::{self, ConfigurationEntry, ExpectedVersion, Invalid, Json, Key, Written};
+use tumen_core::cluster::configuration::{
+    self, ConfigurationEntry, ExpectedVersion, Invalid, Json, Key, Written,
+};
 use tumen_core::{ConfigVersion, NodeBoot};
 
 use crate::audit;

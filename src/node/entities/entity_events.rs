@@ -25,7 +25,7 @@ use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::CallError;
 
 use super::entity_records::EntityClient;
-use super::wait_channels::{WaitProgress, REQUEST_WITHIN, WaitChannels};
+use super::wait_channels::{REQUEST_WITHIN, WaitChannels, WaitProgress};
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::workers::partition_client::PartitionClient;

@@ -249,7 +249,8 @@ impl IndexClient {
             return Ok(None);
         }
 
-        let unreadable = |reason| Error::refused(format!("the reply of {partition} cannot be read: {reason}"));
+        let unreadable =
+            |reason| Error::refused(format!("the reply of {partition} cannot be read: {reason}"));
         decode(&reply?, Encoding::Positional).map(Some).map_err(unreadable)
     }
 }

@@ -12,7 +12,7 @@ use tumen_core::encoding;
 use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::wait_channels::{WaitProgress, WaitChannels};
+use super::wait_channels::{WaitChannels, WaitProgress};
 use crate::error::{Error, Result};
 use crate::node::workers::partition_client::{PartitionClient, is_transient};
 

@@ -418,7 +418,14 @@ impl EventKind {
                 None => Self::NameRegistered { name, node: holder.node, actor: holder.actor, fence },
             },
             DirectoryEvent::Updated { name, claim_number: fence } => Self::NameUpdated { name, fence },
-            DirectoryEvent::Unregistered { name, claim_number: fence, holder, kind, reason, will_restart } => {
+            DirectoryEvent::Unregistered {
+                name,
+                claim_number: fence,
+                holder,
+                kind,
+                reason,
+                will_restart,
+            } => {
                 let node = holder.map(|holder| holder.node);
                 match kind {
                     Some(kind) if will_restart && reason == Reason::Moved => {

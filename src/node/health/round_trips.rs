@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_actors::transport::LaneError;
 use tumen_actors::maintenance_timer;
+use tumen_actors::transport::LaneError;
 use tumen_core::cluster::health::skewed_clocks;
 use tumen_core::{NodeName, UnixMillis};
 

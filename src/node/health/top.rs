@@ -178,7 +178,9 @@ impl Tops {
         match view {
             // An unusually slow sample can stand for more time than has passed.
             View::Placed | View::Entities => entry.busy = entry.busy.min(1.0),
-            View::Methods => entry.name = self.cluster.runtime().lease_guard().actor_tracker().method_name(method),
+            View::Methods => {
+                entry.name = self.cluster.runtime().lease_guard().actor_tracker().method_name(method)
+            }
             View::Keys => {
                 let key =
                     String::from_utf8(key).unwrap_or_else(|it| it.as_bytes().escape_ascii().to_string());

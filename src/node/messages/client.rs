@@ -15,7 +15,8 @@ use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::handlers::condition;
 use tumen_core::entities::messages::requests::{
-    BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, MessageCommand, Posted, SEND, Search,
+    BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, MessageCommand, ORDER, Posted, SEND,
+    Search,
 };
 use tumen_core::entities::messages::{DurableMessage, Number};
 use tumen_core::entities::split_id;
@@ -151,7 +152,10 @@ impl MessageClient {
     /// The backlog of each partition.
     pub(crate) async fn backlogs(&self) -> Result<Vec<Backlog>> {
         let ask = |partition| async move {
-            Ok(self.ask_about_messages::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
+            Ok(self
+                .ask_about_messages::<Backlog>(partition, BACKLOG, Bytes::new())
+                .await?
+                .unwrap_or_default())
         };
         stream::iter(self.entities.partitions_with_entities()?)
             .map(ask)
@@ -307,7 +311,9 @@ impl MessageClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await
         {
-            Err(err) if RejectReason::of(&err) == Some(RejectReason::NoSuchMessage) => Err(no_such_message(id)),
+            Err(err) if RejectReason::of(&err) == Some(RejectReason::NoSuchMessage) => {
+                Err(no_such_message(id))
+            }
             Err(err) if is_unknown_type(&err) => Err(needs_release()),
             reply => Ok(reply.map(drop)?),
         }

@@ -19,7 +19,7 @@ use tumen_core::cluster::placement::failed_starts::FailedStartsReport;
 use tumen_core::cluster::placement::pins::{PINS_MAX, Pins};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
-use tumen_core::load::{Balancer, Proposal, SURVEY_EVERY, MovableUnit};
+use tumen_core::load::{Balancer, MovableUnit, Proposal, SURVEY_EVERY};
 
 use crate::error::Result;
 use crate::node::deploys::rollout::unfit_hosts;
@@ -70,8 +70,12 @@ pub(crate) async fn follow_load(node: Node) {
             Err(error) => tracing::warn!(%error, "moves by load were not recorded, retrying"),
         }
         balancer.forget_loads();
-        maintenance_timer::sleep(if rounds > ROUNDS_MAX { RESTS.after(rounds - ROUNDS_MAX) } else { SURVEY_EVERY })
-            .await;
+        maintenance_timer::sleep(if rounds > ROUNDS_MAX {
+            RESTS.after(rounds - ROUNDS_MAX)
+        } else {
+            SURVEY_EVERY
+        })
+        .await;
         moved_at = Instant::now();
     }
 }

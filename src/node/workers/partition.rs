@@ -244,7 +244,9 @@ mod tests {
         assert_eq!(on("node-9"), None);
         assert_eq!(Partition::named(&snapshot, "partition-1").unwrap(), all[1]);
         for unknown in ["partition-4", "partition-01", "names-1", "", "p-0-1"] {
-            let Err(Error::NotFound(reason)) = Partition::named(&snapshot, unknown) else { panic!("{unknown}") };
+            let Err(Error::NotFound(reason)) = Partition::named(&snapshot, unknown) else {
+                panic!("{unknown}")
+            };
             assert!(reason.ends_with("expected partition-0 to partition-3"), "{reason}");
         }
     }

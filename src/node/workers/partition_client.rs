@@ -248,7 +248,12 @@ impl PartitionClient {
         let Err(failure) = reply else { return Ok(()) };
         if matches!(
             RejectReason::of(failure),
-            Some(RejectReason::KeysFull | RejectReason::BacklogFull | RejectReason::NodeFull | RejectReason::NotRunning)
+            Some(
+                RejectReason::KeysFull
+                    | RejectReason::BacklogFull
+                    | RejectReason::NodeFull
+                    | RejectReason::NotRunning
+            )
         ) {
             return Err(failure.clone().into());
         }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::supervision::Fault;
-use tumen_core::supervision::{HandlerKind, ActorName};
+use tumen_core::supervision::{ActorName, HandlerKind};
 use tumen_core::wire::stable_hash;
 
 use super::TestCluster;

@@ -85,7 +85,8 @@ impl Outcome {
             .filter(|(work, _)| matches!(work, Work::Calls | Work::Writes | Work::SlowWrites));
         // A lease expires before its connection is replaced.
         let may_carry_lease = matches!(self.lane, Lane::Control | Lane::Bypass);
-        let unexpected = repeatable.filter(|(_, reason)| !(may_carry_lease && reason.contains(r#""no_quorum""#)));
+        let unexpected =
+            repeatable.filter(|(_, reason)| !(may_carry_lease && reason.contains(r#""no_quorum""#)));
         problems.extend(unexpected.map(|(work, reason)| format!("{work:?} failed: {reason}")));
         problems.dedup();
         problems

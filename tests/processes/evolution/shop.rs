@@ -196,9 +196,9 @@ async fn answer<I: Item>(node: &Node, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| words[at].parse::<u64>().unwrap();
     match words[0] {
-        "ready" => {
-            node.not_ready().map_or_else(|| "ready".to_owned(), |reason| reason.to_string().replace('\n', " "))
-        }
+        "ready" => node
+            .not_ready()
+            .map_or_else(|| "ready".to_owned(), |reason| reason.to_string().replace('\n', " ")),
         "add" => add::<I>(node, number(1), number(2)).await,
         "get" => add::<I>(node, number(1), 0).await,
         "fill" => {

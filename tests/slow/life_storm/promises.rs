@@ -44,7 +44,9 @@ impl Life {
             (Loss::Draft, _) => has_reason("actor_state_dropped") && has_reason(DRAFT),
             (_, Platform::Disks) => has_reason("writes_maybe_lost"),
             // The notice of an earlier loss doesn't count.
-            (_, Platform::Pods) => has_reason("arbiter_takeover") && self.last_loss() != outcome.previous_loss,
+            (_, Platform::Pods) => {
+                has_reason("arbiter_takeover") && self.last_loss() != outcome.previous_loss
+            }
         };
         if is_named { Ok(()) } else { Err(format!("health doesn't name {jump:?}: {health:?}")) }
     }

@@ -76,7 +76,8 @@ async fn delayed_failing_and_dead_messages_are_restored_as_they_were() {
     desk(&cluster, "ann").call(pass("ben", ["1", "2"])).await.unwrap();
     desk(&cluster, "ann").call(PassLater("ben".into(), 10 * SECOND, "4".into())).await.unwrap();
     let lines = back_up(&cluster).await;
-    let (status, reason) = http(&cluster, 0, "POST /backup/kinds/tumen.entities", &[], &lines.join("\n")).await;
+    let (status, reason) =
+        http(&cluster, 0, "POST /backup/kinds/tumen.entities", &[], &lines.join("\n")).await;
     assert!(status == 422 && reason.contains("only by a restore"), "{reason}");
     drop(cluster);
 

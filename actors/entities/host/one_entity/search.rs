@@ -8,7 +8,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::Step;
-use tumen_core::entities::messages::{ID_PREFIX, DurableMessage, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, ID_PREFIX, MessageLocation, Number};
 use tumen_core::table::CollectionId;
 
 use crate::calls::export_parts::with_id;
@@ -24,7 +24,11 @@ pub(super) fn letters(table: &Table, entity: &str, step: &Step) -> Result<Vec<Pl
         Step::Drop(places) => {
             for &(location, number) in places {
                 let Some(row) = table.item(location.collection(), &location.key(number))? else { continue };
-                all.push((location, number, with_id(table, location, number, Bytes::copy_from_slice(row.value()))));
+                all.push((
+                    location,
+                    number,
+                    with_id(table, location, number, Bytes::copy_from_slice(row.value())),
+                ));
             }
         }
         Step::Hold { .. } | Step::Search | Step::Replace { .. } => {
@@ -43,8 +47,11 @@ fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<P
     for row in table.items(collection, (Unbounded, Unbounded), false) {
         let row = row?;
         let Some((location, number)) = MessageLocation::of_key(collection, row.key()) else { continue };
-        if DurableMessage::decode(row.value()).is_some_and(|message| message.from == entity || message.to == entity) {
-            by_id_key.insert(location.id_key(number), (location, number, Bytes::copy_from_slice(row.value())));
+        if DurableMessage::decode(row.value())
+            .is_some_and(|message| message.from == entity || message.to == entity)
+        {
+            by_id_key
+                .insert(location.id_key(number), (location, number, Bytes::copy_from_slice(row.value())));
             id_collection = Some(location.id_collection());
         }
     }

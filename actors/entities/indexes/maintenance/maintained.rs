@@ -166,7 +166,9 @@ impl Maintained {
         Box::pin(async move {
             let turn = turn.await;
             let round = match index.progress(&table).unwrap_or(IndexProgress::NONE) {
-                IndexProgress::Building { after, .. } => Round::Build(index.derive_round(&table, after).await),
+                IndexProgress::Building { after, .. } => {
+                    Round::Build(index.derive_round(&table, after).await)
+                }
                 IndexProgress::Ready { .. } => Round::Check(check.await),
             };
             Step::Round { place, round, turn }

@@ -27,7 +27,7 @@ use tumen_core::names::children::running_children::ChildStartError;
 use tumen_core::names::registry::claim::Blameless;
 use tumen_core::overload::CastPace;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{HandlerKind, Exit};
+use tumen_core::supervision::{Exit, HandlerKind};
 
 use self::batches::Lease;
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
@@ -360,7 +360,9 @@ impl ChildActor {
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
             // A start that fails because the child is being stopped is not the child's fault.
-            Ok(Err(FactoryError::Failed(reason) | FactoryError::Refused(reason))) if self.control.is_stopping() => {
+            Ok(Err(FactoryError::Failed(reason) | FactoryError::Refused(reason)))
+                if self.control.is_stopping() =>
+            {
                 return Err(ChildStartError::Failed(Blameless::escape(reason)));
             }
             Ok(Err(FactoryError::Failed(reason))) | Err(Interrupted::Failed(reason)) => {
@@ -376,7 +378,11 @@ impl ChildActor {
         // A start that the cluster has aborted reveals nothing about this node's program.
         let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
         if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
-            supervised.actor_tracker().own_starts().handle_failed(&self.kind, &self.name, &reason.to_string());
+            supervised.actor_tracker().own_starts().handle_failed(
+                &self.kind,
+                &self.name,
+                &reason.to_string(),
+            );
         }
         supervised.actor_tracker().record_failed_start(supervised.actor(), &reason.to_string());
         Err(reason)
@@ -479,11 +485,16 @@ impl ChildActor {
         self.tasks.close();
         // A successor must not continue with memory from before a restore.
         if moves && !self.lease_guard.restore_pause().blocks_calls() {
-            match supervised.run(HandlerKind::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
+            match supervised
+                .run(HandlerKind::HandOver, host.hand_over())
+                .within(self.control.stop_limit())
+                .await
+            {
                 Ok(Some(handover_state)) => {
                     let within = self.control.stop_limit();
                     let logged =
-                        Box::pin(self.handovers.send(supervised.actor(), &self.name, handover_state, within)).await;
+                        Box::pin(self.handovers.send(supervised.actor(), &self.name, handover_state, within))
+                            .await;
                     self.control.outcome.lock().handover_state = logged;
                 }
                 Ok(None) | Err(Interrupted::Failed(_)) => {}

@@ -70,7 +70,11 @@ pub(crate) struct ChildControl {
 }
 
 impl ChildControl {
-    pub(crate) fn new(supervised: SupervisedInstance, node_deadline: NodeDeadline, job: Option<JobKind>) -> Self {
+    pub(crate) fn new(
+        supervised: SupervisedInstance,
+        node_deadline: NodeDeadline,
+        job: Option<JobKind>,
+    ) -> Self {
         Self {
             supervised,
             outcome: Mutex::default(),

@@ -51,7 +51,9 @@ impl DistributedSupervisor {
     /// Returns the children that would probably not accept an offer now.
     pub(super) fn busy_children(&self, state: &DistributedSupervisorState) -> Vec<Name> {
         let busy = state.instances.values().filter(|it| {
-            it.control.supervised.has_work_since(LONG_FROM) || it.tasks.have_work() || self.would_lose_data(it)
+            it.control.supervised.has_work_since(LONG_FROM)
+                || it.tasks.have_work()
+                || self.would_lose_data(it)
         });
         busy.take(LISTED_MAX).map(|it| it.name.clone()).collect()
     }

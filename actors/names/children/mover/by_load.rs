@@ -3,7 +3,7 @@
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
-use tumen_core::load::{Balancer, LoadMove, Proposal, MovableUnit, Surroundings};
+use tumen_core::load::{Balancer, LoadMove, MovableUnit, Proposal, Surroundings};
 use tumen_core::names::Name;
 use tumen_core::names::children::commands::fitting_hosts;
 use tumen_core::names::children::pace::MoveResults;

@@ -11,8 +11,8 @@ use tumen_core::names::children::pace::{MoveResults, Pace, StopTime};
 use tumen_core::names::children::planner::{Goal, Move};
 
 use super::Mover;
-use crate::names::registry::peer_requests::{PeerReply, PeerRequest, StopStage};
 use crate::maintenance_timer;
+use crate::names::registry::peer_requests::{PeerReply, PeerRequest, StopStage};
 
 /// Delays between plans. Planning is repeated because a directory may assign a child to this node before it learns of
 /// the departure.

@@ -13,12 +13,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tumen_core::ids::PartitionId;
-use tumen_core::names::children::tree::{Action, TreeCommand, Plan};
+use tumen_core::names::children::tree::{Action, Plan, TreeCommand};
 use tumen_core::names::directories;
 
 use super::{Trees, enrolment};
-use crate::task;
 use crate::maintenance_timer;
+use crate::task;
 
 /// Time in which changes are collected for one plan.
 const COLLECT_FOR: Duration = Duration::from_millis(5);

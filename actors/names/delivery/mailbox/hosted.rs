@@ -24,12 +24,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tumen_core::names::Name;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision};
+use tumen_core::supervision::{ActorName, HandlerKind, Role, Supervision};
 
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::names::delivery::messenger::dropped::DropReason;
-use crate::supervision::{Interrupted, ActorTracker, SupervisedInstance};
+use crate::supervision::{ActorTracker, Interrupted, SupervisedInstance};
 use crate::task;
 use crate::tasks::send_marker;
 

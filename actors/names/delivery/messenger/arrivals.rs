@@ -149,7 +149,13 @@ impl Arrivals {
             }
 
             let deadline = within.map(|within| Deadline::after(within).instant());
-            match self.actors.admit(actor, deadline, QueueStep::Receive, offered.body.len(), &self.lease_guard) {
+            match self.actors.admit(
+                actor,
+                deadline,
+                QueueStep::Receive,
+                offered.body.len(),
+                &self.lease_guard,
+            ) {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
                 Err(reason) if deadline.is_some() || matches!(reason, CallError::Fenced { .. }) => {
                     if reason == CallError::Overloaded {
@@ -178,8 +184,10 @@ impl Arrivals {
             let is_plain =
                 |it: &Offered| it.actor == actor && it.within.is_none() && !has_fields(MessageId(it.message));
             let actor_tracker = self.lease_guard.actor_tracker();
-            let count =
-                offers.iter().take_while(|it| is_plain(it) && mailbox.grow(it.body.len(), actor_tracker)).count();
+            let count = offers
+                .iter()
+                .take_while(|it| is_plain(it) && mailbox.grow(it.body.len(), actor_tracker))
+                .count();
             if count == 0 {
                 return None;
             }

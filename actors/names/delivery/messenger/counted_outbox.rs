@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tumen_core::names::queue::outbox::{Outbox, Outgoing, Unfinished};
 
-use crate::overload::queue_budget::{QueueStep, QueueBudget, queued_size};
+use crate::overload::queue_budget::{QueueBudget, QueueStep, queued_size};
 
 pub(super) struct CountedOutbox<T> {
     /// Messages enter and leave it only through the methods below.

@@ -32,7 +32,7 @@ use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, AttemptResult, OnEnd, Parcel};
 use crate::clock::Clock;
-use crate::overload::queue_budget::{QueueStep, QueueBudget};
+use crate::overload::queue_budget::{QueueBudget, QueueStep};
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
 use crate::{codec, task};
 

@@ -103,14 +103,18 @@ impl Messenger {
 
         let actor_tracker = lease_guard.actor_tracker();
         let mailbox = Arc::clone(&route.mailbox);
-        let admitted =
-            match mailbox.reserve(Some(deadline.instant()), QueueStep::Receive, delivery.body_len(), actor_tracker) {
-                Some(place) => place.admit(&mut delivery, actor_tracker),
-                None => {
-                    route.mailbox.count_rejection(message, actor_tracker);
-                    Err(CallError::Overloaded)
-                }
-            };
+        let admitted = match mailbox.reserve(
+            Some(deadline.instant()),
+            QueueStep::Receive,
+            delivery.body_len(),
+            actor_tracker,
+        ) {
+            Some(place) => place.admit(&mut delivery, actor_tracker),
+            None => {
+                route.mailbox.count_rejection(message, actor_tracker);
+                Err(CallError::Overloaded)
+            }
+        };
         let reply = match admitted {
             Ok(()) => route.inbox.call_child(delivery),
             Err(error) => delivery.reject(error),

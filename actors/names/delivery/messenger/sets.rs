@@ -202,7 +202,8 @@ impl Messenger {
     fn regroup(&self, set: &Name) {
         let mut all = self.shared.sets.queues.write();
         let Some(previous) = all.remove(set) else { return };
-        let mut items: Vec<NameMessage> = previous.by_index.iter().flat_map(|queue| queue.dissolve()).collect();
+        let mut items: Vec<NameMessage> =
+            previous.by_index.iter().flat_map(|queue| queue.dissolve()).collect();
         items.shared_sort_by_key(|item| item.shard.map(|shard| shard.number));
 
         let layout = self.wanted_layout(set);

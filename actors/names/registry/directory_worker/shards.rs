@@ -5,7 +5,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::Name;
 use tumen_core::names::children::jobs::{self, JobOrder};
-use tumen_core::names::children::shards::{self, SetCommand, Record, Step};
+use tumen_core::names::children::shards::{self, Record, SetCommand, Step};
 use tumen_core::names::registry::era::{self, Era};
 use tumen_core::names::registry::request::{DirectoryReply, EntryState};
 use tumen_core::partitions::reject_reason;

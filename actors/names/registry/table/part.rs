@@ -106,7 +106,8 @@ impl ShardState {
     }
 
     fn part(&self, known: Option<DirectoryProgress<'_>>) -> Part {
-        let since = known.and_then(|DirectoryProgress { have, mark }| Some((self.steps_after(have)?, mark.clone())));
+        let since =
+            known.and_then(|DirectoryProgress { have, mark }| Some((self.steps_after(have)?, mark.clone())));
         let (steps, mark) = match since {
             Some(((steps, true), mark)) => (steps, Some(mark)),
             Some(((steps, false), mark)) => {

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use parking_lot::RwLock;
 use tumen_core::names::children::ending::{Note, Register};
 use tumen_core::names::children::schedules;
-use tumen_core::names::children::tree::{self, ForestEntry, Forest, NoteEntry, Record, ClaimStage};
+use tumen_core::names::children::tree::{self, ClaimStage, Forest, ForestEntry, NoteEntry, Record};
 use tumen_core::names::{Meta, Name, directories};
 use tumen_core::sorting::SharedSort;
 

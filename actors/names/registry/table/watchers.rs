@@ -79,7 +79,8 @@ impl Watchers {
         | DirectoryEvent::Unregistered { name, .. }) = event;
         let Some(watched) = self.0.by_name.get(name) else { return };
         watched.ends.send_modify(|ends| {
-            let DirectoryEvent::Unregistered { claim_number, holder, reason, will_restart, .. } = event else {
+            let DirectoryEvent::Unregistered { claim_number, holder, reason, will_restart, .. } = event
+            else {
                 return;
             };
             if holder.is_some() {

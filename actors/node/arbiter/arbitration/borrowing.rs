@@ -16,7 +16,7 @@ use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let mut snapshots = parts.view.snapshots.subscribe();

@@ -31,11 +31,13 @@ pub(super) use self::preserving::{histories, preserve_own_data};
 pub(super) use self::restoring::{adopt_copy, describe_copy_in_claim, must_wait_for_restore, read_copy};
 use super::{collect_facts, swap};
 use crate::cluster::arbiter::CopyStore;
-use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Form, Overwrite, ArbiterCopyProgress, Store, Stored};
+use crate::node::arbiter::cluster_copy::{
+    ArbiterCopyProgress, CopyClient, CopyFailure, Form, Overwrite, Store, Stored,
+};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Minimum delay between two writes of the copy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);

@@ -9,11 +9,11 @@ use tumen_core::cluster::health::Standing;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::{MonotonicTime, SortedMap};
 
+use crate::maintenance_timer;
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::power_cuts;
 use crate::opaque::Opaque;
-use crate::maintenance_timer;
 
 /// The missing replicas have one window to return.
 pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {

@@ -31,7 +31,10 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
     if let Some(reason) = &state.failure {
         add(
             ArbiterConcern::Failing,
-            format!("{reason}; the cluster pauses {:?} after the last renewal by any node", arbitration.window),
+            format!(
+                "{reason}; the cluster pauses {:?} after the last renewal by any node",
+                arbitration.window
+            ),
         );
     }
     if is_paused && let Some(obstacle) = state.obstacle {

@@ -13,6 +13,7 @@ use tumen_core::ids::{PartitionId, Version};
 
 use super::{collect_facts, keeping, losses, reports, swap};
 use crate::cluster::consensus::StoredRaftState;
+use crate::maintenance_timer;
 use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::consensus::raft_events;
@@ -20,7 +21,6 @@ use crate::node::membership::bootstrap;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering::{self, NotRecovered};
 use crate::opaque::Opaque;
-use crate::maintenance_timer;
 
 /// Who wants a takeover.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
-use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, PartitionState};
+use tumen_core::partitions::replication::{LossNotAccepted, PartitionState, SealProgress};
 
 use super::{LocalResponder, send_request};
 use crate::task;

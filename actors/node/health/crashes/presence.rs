@@ -7,7 +7,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::health::Standing;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::crashes::Presence;
-use tumen_core::ids::{StoreId, NodeBoot, NodeName};
+use tumen_core::ids::{NodeBoot, NodeName, StoreId};
 
 use super::crashes_of;
 use crate::node::parts::NodeParts;

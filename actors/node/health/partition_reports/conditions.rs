@@ -8,9 +8,9 @@ use tumen_core::ids::PartitionId;
 
 use super::{PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::cluster::pubsub::Hub;
+use crate::maintenance_timer;
 use crate::node::health::retained_report::RetainedReport;
 use crate::replication::ReplicaTable;
-use crate::maintenance_timer;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 

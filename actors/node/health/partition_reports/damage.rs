@@ -8,8 +8,8 @@ use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::Stage;
 
 use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, collect_or_warn};
-use crate::replication::{ClusterDamage, DamageReport};
 use crate::maintenance_timer;
+use crate::replication::{ClusterDamage, DamageReport};
 
 /// Number of a node's replicas at one stage whose details it publishes.
 const DETAILED_MAX: usize = 8;

@@ -79,7 +79,8 @@ impl UnservedDirectories {
             {
                 continue;
             }
-            let opening = Told { epoch: outage.epoch, state: PartitionState::Opening, here: 0, behind: 0, waiting: 0 };
+            let opening =
+                Told { epoch: outage.epoch, state: PartitionState::Opening, here: 0, behind: 0, waiting: 0 };
             reports.insert(outage.directory, opening.unserved());
         }
     }

@@ -10,7 +10,7 @@ use tumen_core::ids::Version;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::request::CallError;
 
-use super::{RESPONSE_WITHIN, Cast, LineId, is_passing};
+use super::{Cast, LineId, RESPONSE_WITHIN, is_passing};
 use crate::calls::cast_order::{BatchPlace, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;

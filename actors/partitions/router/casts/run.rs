@@ -7,7 +7,7 @@
 use tumen_core::ids::Version;
 use tumen_core::partitions::request::CallError;
 
-use super::{RESPONSE_WITHIN, Cast, LineId, is_passing};
+use super::{Cast, LineId, RESPONSE_WITHIN, is_passing};
 use crate::calls::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd, RunReport};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::drop_reason::DropReason;

@@ -56,7 +56,9 @@ impl FrozenState {
     pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match self.machines.iter().find(|copied| copied.query == message).map(|copied| &copied.machine) {
             Some(Ok(machine)) => machine.query(message, body),
-            Some(Err(reason)) => Err(CallError::Rejected(format!("the state cannot be copied: {reason}").into())),
+            Some(Err(reason)) => {
+                Err(CallError::Rejected(format!("the state cannot be copied: {reason}").into()))
+            }
             None => Err(RejectReason::UnknownMessage(message)
                 .error(format!("no replicated worker handles messages of type {message}"))),
         }

@@ -7,7 +7,7 @@ use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::Kind;
 use tumen_core::names::Directory;
-use tumen_core::partitions::entry::{Change, LogEntry, KindId};
+use tumen_core::partitions::entry::{Change, KindId, LogEntry};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::session::Sessions;
 use tumen_core::table::{Part, RUNTIME_KIND};
@@ -74,7 +74,8 @@ impl DetachedState {
         kind_ids: &KindIdTable,
         is_for_workers: bool,
     ) -> Result<(), ReadError> {
-        for change in LogEntry::decode(entry).map_err(|err| ReadError::Malformed(err.to_string()))?.changes() {
+        for change in LogEntry::decode(entry).map_err(|err| ReadError::Malformed(err.to_string()))?.changes()
+        {
             let kind = kind_ids.kind_of(&change.kind).ok_or(ReadError::UnknownKind)?;
             match part_of(kind) {
                 Some(part) => self.apply_to_table(part, change)?,

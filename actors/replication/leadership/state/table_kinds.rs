@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::Kind;
-use tumen_core::partitions::entry::{LogEntry, KindId};
+use tumen_core::partitions::entry::{KindId, LogEntry};
 use tumen_core::table::{Part, Payload};
 
 /// Those kinds of this program, under the ids that log entries have for them.

@@ -15,7 +15,7 @@ use tumen_storage::compat::run_files;
 use super::super::journal::replay::{self, Found};
 use super::super::journal::segments::{self, MANIFEST_KEY, Manifest};
 use super::super::records::{self, KEY_LEN, RECORD_HEADER_LEN, StateRecord};
-use crate::store::{DataDir, PreviousExit, REPLICAS_FILE_NAME, Keyspace, StoreCopy};
+use crate::store::{DataDir, Keyspace, PreviousExit, REPLICAS_FILE_NAME, StoreCopy};
 
 /// Number of bytes that one error of the disk costs.
 const SECTOR_LEN: usize = 4096;
@@ -71,8 +71,9 @@ impl Logs {
         self.has_gap = copy.damage.is_some();
         for partition in records::partitions(&copy.store).map_err(io::Error::other)? {
             let is_own = |key: &[u8]| records::partition_of(key) == Some(partition);
-            let found = copy
-                .readings(Keyspace::Replicas, is_own, |store| records::read_replica(store, partition).ok()?);
+            let found = copy.readings(Keyspace::Replicas, is_own, |store| {
+                records::read_replica(store, partition).ok()?
+            });
             let Some(found) = found.into_iter().max_by_key(|it| it.saved.commit_index) else { continue };
             let log = Log {
                 entries: (found.saved.start.sequence + 1..).zip(found.saved.entries).collect(),

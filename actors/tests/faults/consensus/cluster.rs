@@ -28,8 +28,9 @@ async fn a_lone_voter_bootstraps_and_commits_at_once() {
     let led = handle.leadership().borrow().clone();
     assert!(led.is_leader && led.first_entry_applied && led.leader == Some(name("n1")));
     assert!(handle.acks().borrow().is_some_and(|ack| ack.term == led.term));
-    let again =
-        handle.bootstrap_cluster(founding(), &Default::default(), &Default::default(), world.deadline()).await;
+    let again = handle
+        .bootstrap_cluster(founding(), &Default::default(), &Default::default(), world.deadline())
+        .await;
     assert_eq!(again, Ok(CommandOutcome::AlreadyFounded { id: founding().id }));
     assert_eq!(handle.state().borrow().state.version(), Version(1));
 }
@@ -247,7 +248,10 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     let mut bad = world.voters_of(&["n1", "n2"]);
     bad.extend::<tumen_core::cluster::consensus::voters::Voters>(missing);
     let refused = leader.set_voters(&bad, world.clock.now() + 500 * MS).await;
-    assert!(matches!(refused, Err(CommitError::NotReady { reason: VoterNotReady::Silent, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(CommitError::NotReady { reason: VoterNotReady::Silent, .. })),
+        "{refused:?}"
+    );
     assert_eq!(
         leader.set_voters(&world.voters_of(&["n1", "n2"]), world.deadline()).await,
         Err(CommitError::EvenVoterCount(2))

@@ -15,7 +15,7 @@ use tumen_actors::cluster::consensus::{
     CommitError, Consensus, ConsensusMsg, Handle, PortError, RaftPort, Settings,
 };
 use tumen_actors::store::{Store, StoreError};
-use tumen_core::cluster::consensus::control::{Command, BootstrapRecord, CommandOutcome};
+use tumen_core::cluster::consensus::control::{BootstrapRecord, Command, CommandOutcome};
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;

@@ -71,8 +71,10 @@ pub fn children() -> ChildKinds {
                 _ => {}
             }
             RUNNING.fetch_add(1, Ordering::SeqCst);
-            let count =
-                std::str::from_utf8(&info.handover_state).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+            let count = std::str::from_utf8(&info.handover_state)
+                .ok()
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(0);
             Ok(Box::new(CountingChild { info, count, exit: None }) as Box<dyn ChildHost>)
         })
     };

@@ -463,7 +463,8 @@ impl Archive {
         if HEXLOWER.encode(&hash.finalize()) == info.sha256 {
             return Ok(());
         }
-        let reason = "the file is damaged: its SHA-256 differs from the one in backup.json; nothing was changed";
+        let reason =
+            "the file is damaged: its SHA-256 differs from the one in backup.json; nothing was changed";
         Err(CliError::File { path, reason: reason.into() })
     }
 

@@ -163,7 +163,9 @@ fn check(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
 fn record(client: &Client, manifest: &Manifest) -> Result<(), CliError> {
     let complete = CompleteBackup::new(manifest.id.clone(), manifest.age().as_millis() as u64);
     match client.put_order("/backup/last", &complete) {
-        Err(CliError::Rejected(reason)) if ["not_found", "method_not_allowed"].contains(&&*reason.code) => Ok(()),
+        Err(CliError::Rejected(reason)) if ["not_found", "method_not_allowed"].contains(&&*reason.code) => {
+            Ok(())
+        }
         noted => noted,
     }
 }

@@ -65,8 +65,7 @@ impl<'a> Missing<'a> {
     /// Gives up the partitions that are not served, after a request has failed.
     pub(crate) fn find_unserved(&self, failure: &CliError) -> Result<(), CliError> {
         // Until a request has waited in vain, the next primary may be a moment away.
-        let is_immediate =
-            matches!(failure, CliError::Rejected(reason) if ["lost", "worker_failed"].contains(&&*reason.code));
+        let is_immediate = matches!(failure, CliError::Rejected(reason) if ["lost", "worker_failed"].contains(&&*reason.code));
         let hopeless: &[&str] =
             if is_immediate { &["lost"] } else { &["lost", "unserved", "stalled", "opening", "unknown"] };
         let mut found = self.found.lock();
@@ -97,14 +96,18 @@ impl<'a> Missing<'a> {
 
 /// Returns whether a request failed because of one partition.
 pub(crate) fn is_unavailable(error: &CliError) -> bool {
-    matches!(error, CliError::Rejected(reason) if UNAVAILABLE.contains(&&*reason.code)) && !needs_new_consistent_snapshot(error)
+    matches!(error, CliError::Rejected(reason) if UNAVAILABLE.contains(&&*reason.code))
+        && !needs_new_consistent_snapshot(error)
 }
 
 /// Returns whether the backup has to start again with a new consistent snapshot. That is the case if a primary no longer has
 /// the snapshot, for example after a failover, or if the primary needs a snapshot and the request specified none.
 pub(crate) fn needs_new_consistent_snapshot(error: &CliError) -> bool {
     let CliError::Rejected(response) = error else { return false };
-    matches!(backup_rejection(&response.message), Some(RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost))
+    matches!(
+        backup_rejection(&response.message),
+        Some(RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost)
+    )
 }
 
 /// Formats gaps as indented lines, each after a line end.
@@ -123,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_cut_that_a_failover_has_lost_is_no_gap() {
-        let message = after_doubt(RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST)).to_string();
+        let message =
+            after_doubt(RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST)).to_string();
         let body = serde_json::json!({ "code": "worker_failed", "message": message });
         let error = CliError::Rejected(serde_json::from_value(body).unwrap());
         assert!(needs_new_consistent_snapshot(&error) && !is_unavailable(&error), "{error}");

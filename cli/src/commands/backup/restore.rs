@@ -341,7 +341,8 @@ fn check_records(
                 ""
             };
             // A check changes nothing, whatever its error claims.
-            let reason = if let CliError::Rejected(reason) = reason { reason.message } else { reason.to_string() };
+            let reason =
+                if let CliError::Rejected(reason) = reason { reason.message } else { reason.to_string() };
             CliError::Backup(format!(
                 "{} cannot be restored: {reason}. The restore has not begun{advice}",
                 file.name

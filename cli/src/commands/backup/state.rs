@@ -86,7 +86,8 @@ impl StateCommand {
                 }
                 let done = import(client, &state, *overwrite, *dry_run)?;
                 if state.entries().next().is_none() && !common.json {
-                    let reason = if state.kv.is_empty() { ", because it was exported without data" } else { "" };
+                    let reason =
+                        if state.kv.is_empty() { ", because it was exported without data" } else { "" };
                     return Ok(print_line(format_args!(
                         "{} contains no keys{reason}; nothing was changed",
                         file.display()
@@ -206,8 +207,8 @@ fn read_state(path: &Path, accepts_gaps: bool) -> Result<ClusterState, CliError>
     let at = |reason: String| CliError::File { path: path.to_owned(), reason };
     let read = if path == Path::new("-") { text::read(io::stdin().lock()) } else { text::read_file(path) };
     let text = read.map_err(|reason| at(format!("the file {reason}")))?;
-    let mut state: ClusterState =
-        serde_json::from_str(&text).map_err(|reason| at(format!("the file is not an exported state: {reason}")))?;
+    let mut state: ClusterState = serde_json::from_str(&text)
+        .map_err(|reason| at(format!("the file is not an exported state: {reason}")))?;
 
     if state.format == INCOMPLETE_FORMAT
         && let Ok(Gaps { missing, .. }) = serde_json::from_str(&text)

@@ -67,7 +67,8 @@ impl EffectsCommand {
         if matches!(self, Self::Hold { all: true, .. } | Self::Release { projections: true, .. })
             && !client.get::<RestoreSupport>("/backup")?.value.has_cuts
         {
-            let reason = "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
+            let reason =
+                "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
             return Err(CliError::Backup(reason.into()));
         }
         match self {

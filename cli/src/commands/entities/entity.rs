@@ -236,9 +236,8 @@ pub(crate) fn printable(text: &str) -> String {
 
 fn call(client: &Client, args: &CallArgs) -> Result<(), CliError> {
     let body = match &args.file {
-        Some(path) => {
-            std::fs::read(path).map_err(|err| CliError::File { path: path.clone(), reason: err.to_string() })?
-        }
+        Some(path) => std::fs::read(path)
+            .map_err(|err| CliError::File { path: path.clone(), reason: err.to_string() })?,
         None => args.body.clone().unwrap_or_default().into_bytes(),
     };
     let mut path = format!("{}/{}", args.entity.path(), encoded(&args.message));

@@ -64,7 +64,9 @@ impl TopArgs {
             parts.push(format!("no messages{of_kind} were counted in the last 5 s"));
         }
         for TopNode { node, error, .. } in &top.nodes {
-            parts.extend(error.as_ref().map(|reason| format!("note: the figures of {node} are missing: {reason}")));
+            parts.extend(
+                error.as_ref().map(|reason| format!("note: the figures of {node} are missing: {reason}")),
+            );
         }
         parts.join("\n\n")
     }

@@ -156,7 +156,11 @@ fn event_text(event: &Event) -> String {
                 [] => String::new(),
                 codes => format!("; {label}{}", codes.join(", ")),
             };
-            format!("health            {of} is {is}{was}{}{}", cause("", reasons), cause("no longer: ", cleared))
+            format!(
+                "health            {of} is {is}{was}{}{}",
+                cause("", reasons),
+                cause("no longer: ", cleared)
+            )
         }
         Event::Leader { leader, term } => format!("leader            {} in term {term}", node(leader)),
         Event::Missed { count } => {

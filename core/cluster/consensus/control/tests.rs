@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::placement::snapshot::{Assignment, Mode};
-use crate::ids::{Boot, StoreId, NodeBoot, NodeName, Revision, Term};
+use crate::ids::{Boot, NodeBoot, NodeName, Revision, StoreId, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::ReplicaId;
 
@@ -109,7 +109,10 @@ fn a_configuration_needs_a_bootstrap_and_leaves_snapshots_alone() {
         Command::Configure(Write { id, known: ConfigVersion::ZERO, key, expected, value })
     };
     let mut state = ControlState::default();
-    assert_eq!(state.apply(&write(1, ExpectedVersion::Anything)), CommandOutcome::Invalid(Invalid::NotFounded));
+    assert_eq!(
+        state.apply(&write(1, ExpectedVersion::Anything)),
+        CommandOutcome::Invalid(Invalid::NotFounded)
+    );
     assert_eq!(state, ControlState::default());
     let mut state = founded();
     state.apply(&publish(0, first(7)));

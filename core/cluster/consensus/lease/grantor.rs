@@ -13,7 +13,7 @@ mod invariants;
 
 use std::collections::BTreeSet;
 
-use super::{Config, Decision, Origin, LeaseDenial, Release, Reply, Request, Setting, SnapshotId};
+use super::{Config, Decision, LeaseDenial, Origin, Release, Reply, Request, Setting, SnapshotId};
 use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
@@ -307,7 +307,8 @@ impl Grantor {
             && let Some(state) = &mut self.leader_state
         {
             mark!("grantor: the lease becomes shorter while this node leads");
-            state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, MonotonicTime::max);
+            state.longer_until =
+                state.lease_ends.values().copied().fold(state.longer_until, MonotonicTime::max);
         }
         if let Some(state) = &mut self.leader_state {
             // A predecessor may apply a longer lease before it learns that it was replaced, and grant it from its last quorum.

@@ -13,7 +13,7 @@ mod invariants;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Config, Decision, Origin, LeaseDenial, Release, Reply, Request, Setting, SnapshotId};
+use super::{Config, Decision, LeaseDenial, Origin, Release, Reply, Request, Setting, SnapshotId};
 use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
@@ -242,7 +242,14 @@ impl Holder {
         self.releases.iter().map(|(partition, epoch)| Release { partition: *partition, epoch: *epoch })
     }
 
-    fn apply_grant(&mut self, now: MonotonicTime, number: u64, term: Term, length: Duration, newest: SnapshotId) {
+    fn apply_grant(
+        &mut self,
+        now: MonotonicTime,
+        number: u64,
+        term: Term,
+        length: Duration,
+        newest: SnapshotId,
+    ) {
         if term < self.term {
             mark!("holder: a grant of an older term arrives");
             return;
@@ -282,7 +289,8 @@ impl Holder {
                 self.pending_grants.clear();
                 self.sent_requests.clear();
             }
-            LeaseDenial::NoQuorum | LeaseDenial::NotReady | LeaseDenial::NotMember | LeaseDenial::Leaving => {}
+            LeaseDenial::NoQuorum | LeaseDenial::NotReady | LeaseDenial::NotMember | LeaseDenial::Leaving => {
+            }
         }
         self.refusal = Some(reason);
         self.next_request_at = self.next_request_at.min(now + self.config.retry_every());
@@ -309,7 +317,12 @@ impl Holder {
     }
 
     /// With more than half a lease left, the usual interval is short enough.
-    fn next_request_time(&self, now: MonotonicTime, sent: MonotonicTime, lease_end: MonotonicTime) -> MonotonicTime {
+    fn next_request_time(
+        &self,
+        now: MonotonicTime,
+        sent: MonotonicTime,
+        lease_end: MonotonicTime,
+    ) -> MonotonicTime {
         if lease_end.since(now) > self.config.length / 2 {
             sent + self.config.renew_every()
         } else {

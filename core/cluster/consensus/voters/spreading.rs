@@ -15,7 +15,7 @@ use super::{MemberState, Voters};
 use crate::SortedMap;
 use crate::cluster::health::zones;
 use crate::cluster::membership::member::{Status, Zone};
-use crate::ids::{StoreId, NodeBoot, NodeName, Term};
+use crate::ids::{NodeBoot, NodeName, StoreId, Term};
 use crate::time::MonotonicTime;
 
 /// Time for which a node must have been healthy before a vote moves to it. All voters must have been healthy for this

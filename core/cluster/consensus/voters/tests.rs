@@ -83,7 +83,11 @@ fn a_lost_voter_is_replaced_by_a_live_member_and_otherwise_keeps_its_vote() {
     members.push(up("d", 4));
     assert_eq!(planned(&members, &present, StoreId(1)), Some(voters(&[(1, "a"), (2, "b"), (4, "d")])));
     let without = [up("a", 1), up("b", 2)];
-    assert_eq!(planned(&without, &present, StoreId(2)), None, "it vanished: two disks hold what was agreed on");
+    assert_eq!(
+        planned(&without, &present, StoreId(2)),
+        None,
+        "it vanished: two disks hold what was agreed on"
+    );
     let left = next_voters(&without, &stopping(&["c"]), &present, StoreId(2));
     assert_eq!(left, Some(voters(&[(2, "b")])), "it left on purpose");
 }
@@ -175,7 +179,11 @@ fn new_voters_are_spread_over_zones() {
     let grown = planned(&members, &voters(&[(1, "a")]), StoreId(1)).unwrap();
     assert_eq!(grown, voters(&[(1, "a"), (3, "c"), (4, "d")]));
     let kept = voters(&[(1, "a"), (2, "b"), (3, "c")]);
-    assert_eq!(planned(&members, &kept, StoreId(1)), None, "a seat that is well held is not moved for a zone");
+    assert_eq!(
+        planned(&members, &kept, StoreId(1)),
+        None,
+        "a seat that is well held is not moved for a zone"
+    );
 }
 
 fn any_members() -> impl Strategy<Value = Vec<MemberState>> {

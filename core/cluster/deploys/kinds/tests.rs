@@ -3,7 +3,7 @@ use crate::cluster::consensus::lease;
 use crate::cluster::membership::greeting::PeerRejection;
 use crate::cluster::membership::member::Status;
 use crate::cluster::membership::sides::SplitPolicy;
-use crate::ids::{StoreId, NAME_LEN_MAX};
+use crate::ids::{NAME_LEN_MAX, StoreId};
 use crate::partitions::replica_set::ReplicaId;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
 

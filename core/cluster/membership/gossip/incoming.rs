@@ -32,7 +32,7 @@ use foca::Member;
 
 use super::identity::Identity;
 use super::packet::{self, Gossip, Hello, PacketError, RawIdentity, Update};
-use super::{Cause, Action, Membership, Source, Liveness, Timer};
+use super::{Action, Cause, Liveness, Membership, Source, Timer};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::time::MonotonicTime;
 
@@ -81,9 +81,9 @@ impl Membership {
         }
 
         let entry = self.known_nodes.get(from);
-        if entry
-            .is_some_and(|known| known.state != Liveness::Alive && known.identity.boot() == hello.identity.boot)
-        {
+        if entry.is_some_and(|known| {
+            known.state != Liveness::Alive && known.identity.boot() == hello.identity.boot
+        }) {
             // The node does not know its state in this node's list, and only the node itself can refute that state.
             self.send_members(from, false, std::slice::from_ref(from));
             return Ok(());
@@ -244,7 +244,9 @@ impl Membership {
             (Liveness::Down | Liveness::Left, _) => false,
             (_, Down) => true,
             (Liveness::Alive, Suspect) => update.incarnation >= known.incarnation,
-            (Liveness::Alive | Liveness::Suspected, Alive | Suspect) => update.incarnation > known.incarnation,
+            (Liveness::Alive | Liveness::Suspected, Alive | Suspect) => {
+                update.incarnation > known.incarnation
+            }
         }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Cause, Digest, Action, KnownNode, Membership, MonotonicTime, NodeName, ObservedNode, Source, Liveness, Timer, View,
-    packet,
+    Action, Cause, Digest, KnownNode, Liveness, Membership, MonotonicTime, NodeName, ObservedNode, Source,
+    Timer, View, packet,
 };
 use crate::cluster::membership::gossip::identity::Identity;
 use crate::wire::stable_hash;
@@ -47,7 +47,12 @@ impl Membership {
     }
 
     /// A session was closed a while ago. If the node was not reported alive since, it is down.
-    pub(super) fn handle_session_timeout(&mut self, now: MonotonicTime, identity: Identity, incarnation: u16) {
+    pub(super) fn handle_session_timeout(
+        &mut self,
+        now: MonotonicTime,
+        identity: Identity,
+        incarnation: u16,
+    ) {
         let Some(known) = self.known_nodes.get(identity.name()) else { return };
         let unchanged = known.identity == identity && known.incarnation == incarnation;
         if unchanged && known.state == Liveness::Suspected && !self.sessions.contains_key(identity.name()) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Config, Action, Membership, Liveness, View};
+use super::{Action, Config, Liveness, Membership, View};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::random::SeededRng;
@@ -96,7 +96,8 @@ impl World {
             Membership::new(self.config.clone(), info(at, boot), None, seed, self.now).unwrap();
         let view = membership.view().clone();
         assert_eq!(view.live_nodes(), [name(at)], "alone, and never empty");
-        let node = Node { membership, boot, dialled: BTreeSet::new(), frozen_until: MonotonicTime::ZERO, view };
+        let node =
+            Node { membership, boot, dialled: BTreeSet::new(), frozen_until: MonotonicTime::ZERO, view };
         self.nodes.insert(at, node);
         self.run_actions(at, actions);
         seeds.iter().for_each(|seed| self.dial(at, *seed));

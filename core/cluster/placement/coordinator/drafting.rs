@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use super::ask_error::AskError;
 use super::config::{CreatePolicy, RebalancePolicy};
-use super::replicas::further_replicas::add_further_replicas;
 use super::members::grace::Silence;
 use super::members::{
     have_same_servers, joining_nodes, next_members, obsolete_weights, with_changed_presence,
 };
 use super::moves::pending_draft::{PendingDraft, released_partitions, still_serving};
+use super::replicas::further_replicas::add_further_replicas;
 use super::replicas::replica_placement::replace_replicas;
-use super::{Coordinator, Action, Now, PLANNING_PAUSE};
-use crate::cluster::consensus::control::{Command, BootstrapRecord};
+use super::{Action, Coordinator, Now, PLANNING_PAUSE};
+use crate::cluster::consensus::control::{BootstrapRecord, Command};
 use crate::cluster::consensus::lease::{Setting, SnapshotId};
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;

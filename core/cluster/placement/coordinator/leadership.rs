@@ -60,7 +60,13 @@ impl Leadership {
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
-    pub(super) fn handle_quorum_ack(&mut self, now: MonotonicTime, term: Term, stamp: MonotonicTime, lease: Duration) {
+    pub(super) fn handle_quorum_ack(
+        &mut self,
+        now: MonotonicTime,
+        term: Term,
+        stamp: MonotonicTime,
+        lease: Duration,
+    ) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
         if now.since(leading.last_quorum_ack.unwrap_or(leading.since)) > isolated_after(lease) {
             leading.reconnected_at = Some(now);

@@ -8,10 +8,10 @@ pub(super) mod probing;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::config::Config;
 use self::departure_tracker::DepartureTracker;
-use super::changes::kinds::KindRecords;
 use self::known_nodes::{Departure, KnownNode, KnownNodes};
+use super::changes::kinds::KindRecords;
+use super::config::Config;
 use crate::cluster::configuration::Key;
 use crate::cluster::deploys::requirements::Requirements;
 use crate::cluster::feature::Feature;

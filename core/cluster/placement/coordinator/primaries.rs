@@ -13,18 +13,18 @@ pub(super) mod unreadable;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::Now;
-use super::config::{Config, RebalancePolicy};
 use self::displaced::Displaced;
 use self::failback::Failbacks;
 use self::fitness::contenders;
-use super::moves::follow_up::RebalanceFollowUp;
 use self::lagging::{Lagging, LaggingReplicas};
-use super::members::have_same_servers;
 use self::pinned::PinnedPrimaries;
 use self::stalled_disks::{without_full_nodes, without_stalled_disks};
 use self::steering::Steering;
 use self::unreadable::{UnreadableReplicas, without_unreadable};
+use super::Now;
+use super::config::{Config, RebalancePolicy};
+use super::members::have_same_servers;
+use super::moves::follow_up::RebalanceFollowUp;
 use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;
@@ -268,7 +268,12 @@ impl Primaries {
 
     /// Corrects the balanced rows of the users' partitions, so that the partitions that a failover has displaced are
     /// the ones that move.
-    pub(super) fn move_displaced_first(&self, rows: &mut [ReplicaList], promotable: &Snapshot, members: &[Member]) {
+    pub(super) fn move_displaced_first(
+        &self,
+        rows: &mut [ReplicaList],
+        promotable: &Snapshot,
+        members: &[Member],
+    ) {
         // Otherwise it matters which node gets which partition.
         if promotable.users().spec.strategy == "balanced"
             && self.steering(promotable, members).is_none()

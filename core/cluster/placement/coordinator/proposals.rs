@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Action;
 use crate::SortedMap;
-use crate::cluster::consensus::control::{Command, InSyncUpdate, CommandOutcome};
+use crate::cluster::consensus::control::{Command, CommandOutcome, InSyncUpdate};
 use crate::cluster::consensus::lease::{Grantor, ProposalId, SnapshotId};
 use crate::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::placement::snapshot::Snapshot;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::config::RebalancePolicy;
 use super::primaries::lagging::LaggingReplicas;
 use super::primaries::unreadable::UnreadableReplicas;
-use super::{Coordinator, Action, Now};
+use super::{Action, Coordinator, Now};
 use crate::cluster::placement::failed_starts::Reports;
 use crate::ids::{NodeBoot, NodeName, Version};
 

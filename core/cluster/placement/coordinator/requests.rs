@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ask_error::AskError;
-use super::members::known_nodes::Departure;
 use super::changes::losses::LossOutcome;
+use super::members::known_nodes::Departure;
 use super::replicas::strategies::Preview;
-use super::{Coordinator, Action, Now};
+use super::{Action, Coordinator, Now};
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::InSyncUpdate;
 use crate::cluster::health::margin::{Exit, Facts};

@@ -6,7 +6,7 @@ use crate::cluster::consensus::control::Command;
 use crate::cluster::deploys::format::SwitchStage;
 use crate::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::placement::snapshot::{GroupSpec, Mode};
-use crate::ids::{Boot, ClusterName, GroupId, StoreId, NodeBoot};
+use crate::ids::{Boot, ClusterName, GroupId, NodeBoot, StoreId};
 use crate::partitioner::Partitioner;
 
 fn node(name: &str) -> NodeInfo {
@@ -147,7 +147,8 @@ fn a_recovery_keeps_the_format_whichever_member_survives() {
     for stage in [SwitchStage::Open, SwitchStage::Closed, SwitchStage::Done] {
         let mut previous = snapshot_with(&[&["a", "b", "c"]]);
         stage.record_in(&mut previous.members);
-        let next = ControlState::default().recovered(&previous, &node("c"), &[], Term(LEAP), 7, UnixMillis(8));
+        let next =
+            ControlState::default().recovered(&previous, &node("c"), &[], Term(LEAP), 7, UnixMillis(8));
         assert_eq!(next.snapshot.unwrap().switch_stage(), stage);
     }
 }

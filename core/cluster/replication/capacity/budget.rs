@@ -6,7 +6,7 @@
 //!
 //! Logs don't count as data, because the node can trim them. Long logs only make writes wait.
 
-use super::{Level, ResourceReport, Resource};
+use super::{Level, Resource, ResourceReport};
 
 /// The reserve is a quarter of the limit, within these bounds.
 const RESERVE_MIN: u64 = 8 << 20;
@@ -91,7 +91,11 @@ impl DiskUsage {
         let slack = available.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget {
             overdraft,
-            ..Budget::new(Resource::Disk, previous, Amounts { limit, free, reserve, room: capacity, slack, logs })
+            ..Budget::new(
+                Resource::Disk,
+                previous,
+                Amounts { limit, free, reserve, room: capacity, slack, logs },
+            )
         }
     }
 }

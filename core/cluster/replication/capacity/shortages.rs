@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Level, NODE_FULL, ResourceReport, Resource};
+use super::{Level, NODE_FULL, Resource, ResourceReport};
 use crate::cluster::feature::Feature;
 use crate::cluster::health::Reason;
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};

@@ -80,7 +80,11 @@ impl Places {
             };
 
             // Appending to an empty list has the same result as replacing it, and so proves nothing.
-            if self.values.get(&place).is_some_and(|previous| previous.iter().all(|it| !it.children.is_empty())) {
+            if self
+                .values
+                .get(&place)
+                .is_some_and(|previous| previous.iter().all(|it| !it.children.is_empty()))
+            {
                 if !touched.contains(&place.path) {
                     self.lists.targets.insert(position, Some(place.signature));
                 }

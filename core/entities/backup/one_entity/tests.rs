@@ -29,8 +29,12 @@ fn waiting(to: &str, id: Option<u128>) -> Found {
 #[test]
 fn a_refund_shares_the_fate_of_its_transfer() {
     let backup = InBackup::of(ANN, &[waiting("account/bob", Some(1))], true);
-    let refund =
-        |id| found(MessageLocation::Dead, &transfer("account/bob", Some(id)).returned(UnixMillis(9), "no").unwrap());
+    let refund = |id| {
+        found(
+            MessageLocation::Dead,
+            &transfer("account/bob", Some(id)).returned(UnixMillis(9), "no").unwrap(),
+        )
+    };
 
     assert_eq!(backup.judge(&refund(1), false), Fate::Kept);
     assert_eq!(backup.judge(&refund(2), false), Fate::RolledBack);
@@ -74,8 +78,14 @@ fn a_message_that_moves_is_listed_once() {
 
     let delayed = listing(0, MessageLocation::Delayed(UnixMillis(7)), 1, 0);
     let sent = listing(0, MessageLocation::Outbox(1), 1, 0);
-    assert_eq!(trays(&[delayed, listing(1, MessageLocation::Inbox, 1, 5), sent.clone()]), [MessageLocation::Inbox]);
+    assert_eq!(
+        trays(&[delayed, listing(1, MessageLocation::Inbox, 1, 5), sent.clone()]),
+        [MessageLocation::Inbox]
+    );
     // The receiver has handled the first message, or has not got it yet.
     assert_eq!(trays(&[sent.clone(), listing(1, MessageLocation::Dead, 2, 5)]), [MessageLocation::Dead]);
-    assert_eq!(trays(&[sent, listing(1, MessageLocation::Dead, 2, 4)]), [MessageLocation::Dead, MessageLocation::Outbox(1)]);
+    assert_eq!(
+        trays(&[sent, listing(1, MessageLocation::Dead, 2, 4)]),
+        [MessageLocation::Dead, MessageLocation::Outbox(1)]
+    );
 }

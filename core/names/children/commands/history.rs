@@ -60,7 +60,12 @@ impl History {
     }
 
     /// Records a failure. A repeated report about the same instance counts once.
-    pub(super) fn handle_failed(&mut self, now: MonotonicTime, failure: Failure, limit: Option<RestartLimit>) {
+    pub(super) fn handle_failed(
+        &mut self,
+        now: MonotonicTime,
+        failure: Failure,
+        limit: Option<RestartLimit>,
+    ) {
         if self.failure.as_ref().is_some_and(|known| known.number == failure.number) {
             return;
         }

@@ -109,7 +109,9 @@ impl StartCommands {
                 Ok(assigned(node))
             }
             // A node with the labels may join at any time, so even a first start waits.
-            Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => Err(MonotonicTime::MAX),
+            Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => {
+                Err(MonotonicTime::MAX)
+            }
             Selection::NoNode(cause) if is_first && now >= task.since + self.config.choose_within => {
                 Ok(refused(format!("no node was selected: {cause}")))
             }
@@ -149,7 +151,12 @@ impl StartCommands {
     }
 
     /// Returns why no node is selected for a child.
-    pub(super) fn reason_unplaced(&self, directory: &Directory, name: &Name, child: &Child) -> Option<String> {
+    pub(super) fn reason_unplaced(
+        &self,
+        directory: &Directory,
+        name: &Name,
+        child: &Child,
+    ) -> Option<String> {
         match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(_) => None,
             Selection::NoNode(reason) => Some(reason),

@@ -41,8 +41,11 @@ impl StartCommands {
                 End::Exited { exit, handover_state, is_runtime_rejection: false },
             ),
             NodeReport::Refused { name, claim_number, reason, handover_state } => {
-                let end =
-                    End::Exited { exit: Some(Exit::Failed(reason)), handover_state: Some(handover_state), is_runtime_rejection: true };
+                let end = End::Exited {
+                    exit: Some(Exit::Failed(reason)),
+                    handover_state: Some(handover_state),
+                    is_runtime_rejection: true,
+                };
                 self.handle_end(now, directory, from, name, claim_number, end)
             }
             NodeReport::Restarted { name, claim_number, handover_state } => {
@@ -106,7 +109,12 @@ impl StartCommands {
     }
 
     /// Logs a change, at most one at a time for each claim.
-    pub(super) fn commit_change(&mut self, name: Name, claim_number: FencingToken, change: Change) -> Vec<Action> {
+    pub(super) fn commit_change(
+        &mut self,
+        name: Name,
+        claim_number: FencingToken,
+        change: Change,
+    ) -> Vec<Action> {
         if self.pending_changes.get(&name) == Some(&claim_number) {
             return Vec::new();
         }
@@ -145,8 +153,12 @@ impl StartCommands {
             Failure { number: claim_number, node: from.clone(), is_start, is_runtime_rejection, why: cause }
         };
         let released = |reason| Change::Released { name: name.clone(), claim_number, reason };
-        let unassigned =
-            |reason| Change::Unassigned { name: name.clone(), claim_number, reason, handover_state: handover_state.clone() };
+        let unassigned = |reason| Change::Unassigned {
+            name: name.clone(),
+            claim_number,
+            reason,
+            handover_state: handover_state.clone(),
+        };
 
         let is_first = self.is_first_start(&name, child);
         let change = match (&child.status, end) {

@@ -153,7 +153,8 @@ impl StartCommands {
         history.handle_failed(now, failure, limit);
 
         if let Some(RestartLimit { restarts_max, window }) = limit.filter(|limit| history.exceeds(*limit)) {
-            let reason = format!("after {restarts_max} restarts within {window:?}: {reason} (on {})", node.node);
+            let reason =
+                format!("after {restarts_max} restarts within {window:?}: {reason} (on {})", node.node);
             return Change::Released { name: name.clone(), claim_number, reason: Reason::GivenUp(reason) };
         }
 
@@ -161,7 +162,12 @@ impl StartCommands {
         jitter.write_u64(stable_hash(name.as_bytes()));
         jitter.write_u64(claim_number.0);
         history.paused_until = Some(now + policy.pause(history.consecutive(), jitter.finish()));
-        Change::Unassigned { name: name.clone(), claim_number, reason: Reason::Crashed(reason), handover_state }
+        Change::Unassigned {
+            name: name.clone(),
+            claim_number,
+            reason: Reason::Crashed(reason),
+            handover_state,
+        }
     }
 
     /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not
@@ -172,7 +178,11 @@ impl StartCommands {
     }
 
     /// Returns the change that records a child which `release` abandons.
-    pub(super) fn record_permanent_failure(&mut self, directory: &Directory, release: &Change) -> Option<Change> {
+    pub(super) fn record_permanent_failure(
+        &mut self,
+        directory: &Directory,
+        release: &Change,
+    ) -> Option<Change> {
         let Change::Released { name, reason: Reason::GivenUp(reason), .. } = release else { return None };
         let claim = directory.get(name)?;
         self.given_up.record(&PermanentlyFailed {

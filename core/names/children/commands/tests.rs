@@ -119,7 +119,8 @@ impl TestPrimary {
         let claim = self.claim().unwrap();
         let runs_on = claim.node().unwrap().clone();
         let claim_number = claim.number;
-        let response = NodeReport::Ended { name: name(), claim_number, exit: Some(exit), handover_state: None };
+        let response =
+            NodeReport::Ended { name: name(), claim_number, exit: Some(exit), handover_state: None };
         let actions = self.commands.handle_report(now, &self.directory, &runs_on, response);
         self.perform(now, actions);
     }

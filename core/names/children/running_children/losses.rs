@@ -1,7 +1,7 @@
 //! The instances from before a [loss of their directory](crate::names::registry::era). They stop without a report,
 //! because the directory may assign their fencing tokens again.
 
-use super::{BatchPosition, Action, InstanceId, RunningChildren, State};
+use super::{Action, BatchPosition, InstanceId, RunningChildren, State};
 use crate::ids::{Epoch, PartitionId};
 use crate::names::registry::era::Era;
 

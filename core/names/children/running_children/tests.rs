@@ -19,7 +19,12 @@ fn batch(epoch: u64, number: u64, version: u64, commands: Vec<ChildCommand>) -> 
 
 fn start(number: u64) -> ChildCommand {
     let spec = Arc::new(Specification::new(Kind::new("child").unwrap(), Bytes::new(), Restart::Permanent));
-    ChildCommand::Start { name: name(), claim_number: FencingToken(number), spec, handover_state: Bytes::new() }
+    ChildCommand::Start {
+        name: name(),
+        claim_number: FencingToken(number),
+        spec,
+        handover_state: Bytes::new(),
+    }
 }
 
 fn stop(number: u64) -> ChildCommand {
@@ -58,7 +63,8 @@ fn a_repeated_start_command_starts_one_instance_and_gets_the_same_report() {
 #[test]
 fn a_start_that_was_delayed_until_after_its_stop_is_ignored() {
     let mut children = member();
-    let ended = NodeReport::Ended { name: name(), claim_number: FencingToken(1), exit: None, handover_state: None };
+    let ended =
+        NodeReport::Ended { name: name(), claim_number: FencingToken(1), exit: None, handover_state: None };
     assert_eq!(send(&mut children, batch(1, 2, 1, vec![stop(1)])), [report(ended)]);
     assert_eq!(send(&mut children, batch(1, 1, 1, vec![start(1)])), []);
     // A previous primary's command, with any number.
@@ -89,15 +95,22 @@ fn an_instance_that_is_stopped_while_it_starts_ends_as_soon_as_it_runs() {
     assert_eq!(children.handle_started(id(1), 7), [kill]);
     let handover_state = Some(Bytes::from_static(b"state"));
     let exit = Some(Exit::Normal);
-    let ended =
-        report(NodeReport::Ended { name: name(), claim_number: FencingToken(1), exit, handover_state: handover_state.clone() });
+    let ended = report(NodeReport::Ended {
+        name: name(),
+        claim_number: FencingToken(1),
+        exit,
+        handover_state: handover_state.clone(),
+    });
     assert_eq!(children.handle_ended(id(1), Exit::Normal, handover_state), std::slice::from_ref(&ended));
     // The report is repeated until it is acknowledged.
     assert_eq!(children.handle_tick(), [ended]);
     let repeating: Vec<u32> = (2..=32).filter(|_| !children.handle_tick().is_empty()).collect();
     assert_eq!(repeating, [2, 4, 8, 16, 24, 32]);
     assert_eq!(
-        send(&mut children, batch(1, 3, 1, vec![ChildCommand::Acknowledge { claim_number: FencingToken(1) }])),
+        send(
+            &mut children,
+            batch(1, 3, 1, vec![ChildCommand::Acknowledge { claim_number: FencingToken(1) }])
+        ),
         []
     );
     assert_eq!(children.handle_tick(), []);
@@ -113,7 +126,8 @@ fn an_audit_reports_missing_instances_and_ended_holders() {
     let held = vec![(name(), 7), (name(), 8)];
     let actions =
         send(&mut children, batch(1, 2, 1, vec![ChildCommand::Audit { running, registered: held }]));
-    let ended = NodeReport::Ended { name: name(), claim_number: FencingToken(2), exit: None, handover_state: None };
+    let ended =
+        NodeReport::Ended { name: name(), claim_number: FencingToken(2), exit: None, handover_state: None };
     let holder_gone = NodeReport::HolderGone { name: name(), actor: 8 };
     assert_eq!(actions, [report(ended), report(holder_gone), report(NodeReport::Audited)]);
 }

@@ -79,7 +79,9 @@ pub fn validate_order(
         (None, SetCommand::Declare { spec, count, .. }) => {
             new_record(directory, set, spec, *count, Mapping::Ranges)?
         }
-        (None, SetCommand::Create { spec, count, mapping }) => new_record(directory, set, spec, *count, *mapping)?,
+        (None, SetCommand::Create { spec, count, mapping }) => {
+            new_record(directory, set, spec, *count, *mapping)?
+        }
         (None, _) => return Err(Refused::NotFound(set.clone())),
     };
     record.awaits_upgrade = awaits_upgrade;
@@ -95,8 +97,8 @@ pub fn validate_order(
             record.spec = Arc::clone(spec);
             if is_new {
                 // The shards that have failed permanently may be able to start with this declaration.
-                let keys =
-                    (0..record.count.max(record.wanted)).map(|index| permanently_failed::key_of(&name_of(set, index)));
+                let keys = (0..record.count.max(record.wanted))
+                    .map(|index| permanently_failed::key_of(&name_of(set, index)));
                 let mut changes = put(directory, &record)?;
                 changes.extend(keys.filter_map(|key| directory.validate_remove_meta(&key).ok()));
                 return Ok(changes);
@@ -110,7 +112,8 @@ pub fn validate_order(
             changes.extend(guard_removal(directory, set));
             return Ok(changes);
         }
-        SetCommand::Advance | SetCommand::Declare { .. } | SetCommand::Create { .. } | SetCommand::Remove => {}
+        SetCommand::Advance | SetCommand::Declare { .. } | SetCommand::Create { .. } | SetCommand::Remove => {
+        }
     }
     put(directory, &record)
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::notes::NoteEntry;
 use self::notes::Notes;
-use super::{Action, TreeCommand, Phase, Record};
+use super::{Action, Phase, Record, TreeCommand};
 use crate::ids::{Kind, PartitionId};
 use crate::names::children::ending::{Cause, Note, Register};
 use crate::names::children::shards;
@@ -175,7 +175,9 @@ impl Forest {
         self.notes.set_stage(name, stage);
         self.review_note(name);
         match self.entries.get_mut(name) {
-            Some(entry) if entry.stage != ClaimStage::Gone && stage != ClaimStage::Gone => entry.stage = stage,
+            Some(entry) if entry.stage != ClaimStage::Gone && stage != ClaimStage::Gone => {
+                entry.stage = stage
+            }
             Some(entry) => {
                 let entry = ForestEntry { stage, ..entry.clone() };
                 self.insert(entry);
@@ -361,7 +363,8 @@ impl Forest {
             Some(owner) if id.id == Some(owner.record.id.wrapping_sub(1)) => Action::Stop(Cause::Escalated),
             _ => Action::End,
         };
-        let members = self.members_in(&self.families[id], led).filter(|entry| entry.stage != ClaimStage::Ending);
+        let members =
+            self.members_in(&self.families[id], led).filter(|entry| entry.stage != ClaimStage::Ending);
         Plan {
             missing_owner: Some(id.owner.clone()),
             is_restored,
@@ -384,7 +387,11 @@ impl Forest {
             Phase::Escalated(reason) if owner.stage == ClaimStage::Running && !has_older_members => {
                 let keeps =
                     self.notes.suspended(&entry.record.name).is_some_and(|it| it.note.outlasts_escalation);
-                Some(if keeps { Action::FailKeepingState(reason.clone()) } else { Action::Fail(reason.clone()) })
+                Some(if keeps {
+                    Action::FailKeepingState(reason.clone())
+                } else {
+                    Action::Fail(reason.clone())
+                })
             }
             _ => None,
         });
@@ -397,17 +404,16 @@ impl Forest {
                 |entry: &ForestEntry| entry.stage == ClaimStage::Waiting && entry.record.phase.delays_start();
             let all_have_ended = self.members_in(family, &reads).filter(takes_part).all(has_ended);
             let needs_hold = |entry: &&ForestEntry| match (&entry.record.phase, entry.stage) {
-                (_, ClaimStage::Starting | ClaimStage::Running) | (Phase::Active, ClaimStage::Waiting | ClaimStage::Stopping) => {
-                    true
-                }
+                (_, ClaimStage::Starting | ClaimStage::Running)
+                | (Phase::Active, ClaimStage::Waiting | ClaimStage::Stopping) => true,
                 (Phase::Failed, _) => all_have_ended,
                 _ => false,
             };
             let siblings = self.members_in(family, led).filter(takes_part).filter(needs_hold);
             siblings.take(ORDERS_MAX).map(|entry| entry.order(Action::Hold)).collect()
         } else {
-            let held =
-                own().filter(|entry| entry.record.phase.delays_start() && entry.stage != ClaimStage::Stopping);
+            let held = own()
+                .filter(|entry| entry.record.phase.delays_start() && entry.stage != ClaimStage::Stopping);
             held.take(ORDERS_MAX).map(|entry| entry.order(Action::Resume)).collect()
         };
 

@@ -152,7 +152,11 @@ fn changes() -> impl Strategy<Value = Change> {
             spec: spec(restart),
             value
         }),
-        (which(), number(), on()).prop_map(|(name, number, node)| Change::Assigned { name, claim_number: number, node }),
+        (which(), number(), on()).prop_map(|(name, number, node)| Change::Assigned {
+            name,
+            claim_number: number,
+            node
+        }),
         (which(), number(), 0..3_u64).prop_map(|(name, number, actor)| Change::Started {
             name,
             claim_number: number,

@@ -101,7 +101,8 @@ impl Directory {
             None if !involves_child => {
                 let name = transferred.name.clone();
                 let claim_number = claim.number;
-                let refused = Refused::AlreadyRegistered { name: name.clone(), holder: None, number: claim_number };
+                let refused =
+                    Refused::AlreadyRegistered { name: name.clone(), holder: None, number: claim_number };
                 Err((vec![Change::Released { name, claim_number, reason: Reason::Conflict(None) }], refused))
             }
             Some(Resolution::Here) | None => Err((Vec::new(), already_registered(&transferred.name, claim))),
@@ -148,8 +149,16 @@ impl Directory {
             Some(spec) => Owner::Child(Box::new(running_child(spec, holder, previous.as_ref()))),
         };
         let kind = spec.as_ref().map(|spec| spec.kind.clone());
-        self.insert_claim(name.clone(), Claim { number: claim_number, value: value.clone(), owner, since: *since });
-        events.push(DirectoryEvent::Registered { name: name.clone(), claim_number, holder: holder.clone(), kind });
+        self.insert_claim(
+            name.clone(),
+            Claim { number: claim_number, value: value.clone(), owner, since: *since },
+        );
+        events.push(DirectoryEvent::Registered {
+            name: name.clone(),
+            claim_number,
+            holder: holder.clone(),
+            kind,
+        });
         events
     }
 }
@@ -304,7 +313,11 @@ mod tests {
             directory.validate_start(&name, comes.spec.as_ref().unwrap(), &Bytes::new()).unwrap().unwrap();
         directory.apply(&Change::Clock { at: UnixMillis(1) });
         directory.apply(&added);
-        directory.apply(&Change::Assigned { name: name.clone(), claim_number: FencingToken(1), node: node(1) });
+        directory.apply(&Change::Assigned {
+            name: name.clone(),
+            claim_number: FencingToken(1),
+            node: node(1),
+        });
         let Ok(TransferCheck::Contested(conflict)) = directory.validate_transfer(&comes, |_| true) else {
             panic!("held")
         };

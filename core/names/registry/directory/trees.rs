@@ -6,7 +6,7 @@ use super::validation::already_registered;
 use super::{Change, Directory, Refused};
 use crate::names::children::ending::{self, Cause, Note, Register};
 use crate::names::children::permanently_failed::{self, PermanentlyFailed};
-use crate::names::children::tree::{self, Action, TreeCommand, Phase, Record, ClaimStage};
+use crate::names::children::tree::{self, Action, ClaimStage, Phase, Record, TreeCommand};
 use crate::names::{Claim, FencingToken, Name, Reason};
 
 impl Directory {
@@ -51,7 +51,10 @@ impl Directory {
     ///
     /// # Errors
     /// The directory has no capacity for a new record.
-    pub fn validate_order(&self, TreeCommand { name, version, action }: &TreeCommand) -> Result<Vec<Change>, Refused> {
+    pub fn validate_order(
+        &self,
+        TreeCommand { name, version, action }: &TreeCommand,
+    ) -> Result<Vec<Change>, Refused> {
         let record = self.tree_record(name);
         if let Action::Enrol(id) = action {
             let is_new = self.child(name, *version).is_some() && record.is_none_or(|it| it.phase.has_ended());
@@ -126,8 +129,10 @@ impl Directory {
         match change {
             Change::Unassigned { name, claim_number: number, reason, .. } => {
                 let record = self.tree_record(name)?;
-                let has_run =
-                    matches!(ClaimStage::of(self.child(name, *number)), ClaimStage::Running | ClaimStage::Stopping);
+                let has_run = matches!(
+                    ClaimStage::of(self.child(name, *number)),
+                    ClaimStage::Running | ClaimStage::Stopping
+                );
                 let has_failed =
                     has_run && matches!(reason, Reason::Normal | Reason::Crashed(_) | Reason::NodeDown);
                 let phase = match record.phase {
@@ -146,7 +151,9 @@ impl Directory {
 
                 let phase = if has_failed && !is_terminated && record.rules().escalates {
                     let mut cause = format!("its child {name} failed: {reason}");
-                    cause.truncate(cause.floor_char_boundary(crate::names::children::commands::FAILURE_LEN_MAX));
+                    cause.truncate(
+                        cause.floor_char_boundary(crate::names::children::commands::FAILURE_LEN_MAX),
+                    );
                     Phase::Escalated(cause)
                 } else if record.link.is_some() && self.meta(&permanently_failed::key_of(name)).is_some() {
                     Phase::GivenUp

@@ -81,12 +81,15 @@ impl Directory {
             Some(Claim { owner: Owner::Actor(present), number: claim_number, value: published, .. })
                 if present == holder =>
             {
-                let updated = Change::Updated { name: name.clone(), claim_number: *claim_number, value: value.clone() };
+                let updated =
+                    Change::Updated { name: name.clone(), claim_number: *claim_number, value: value.clone() };
                 check_len(value)?;
                 Ok(if published == value { Vec::new() } else { vec![updated] })
             }
             // The holder's node is no longer a member, but the directory has not applied its removal yet.
-            Some(Claim { owner: Owner::Actor(present), number: claim_number, .. }) if !is_member(&present.node) => {
+            Some(Claim { owner: Owner::Actor(present), number: claim_number, .. })
+                if !is_member(&present.node) =>
+            {
                 check_len(value)?;
                 let name = name.clone();
                 let claim_number = *claim_number;
@@ -187,7 +190,8 @@ impl Directory {
         let claim = self.get(name)?;
         let child = claim.child().filter(|child| child.status == ChildStatus::Waiting)?;
 
-        let released = Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Moved };
+        let released =
+            Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Moved };
         let added =
             Change::ChildAdded { name: name.clone(), spec: Arc::clone(spec), value: claim.value.clone() };
         let [assigned, ended] = self.as_restart(name, from, Some(child.handover_state.clone()));
@@ -199,7 +203,12 @@ impl Directory {
         let number = |nth| FencingToken(self.last_number.0 + nth);
         [
             Change::Assigned { name: name.clone(), claim_number: number(1), node: from.clone() },
-            Change::Unassigned { name: name.clone(), claim_number: number(2), reason: Reason::Moved, handover_state },
+            Change::Unassigned {
+                name: name.clone(),
+                claim_number: number(2),
+                reason: Reason::Moved,
+                handover_state,
+            },
         ]
     }
 

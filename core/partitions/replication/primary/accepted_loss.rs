@@ -7,7 +7,7 @@
 
 use super::{Action, Phase, Primary};
 use crate::cluster::replication::replica_set::{LossNotAccepted, SealProgress};
-use crate::ids::{StoreId, NodeName};
+use crate::ids::{NodeName, StoreId};
 use crate::mark;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::{LogPosition, ReplicaId};

@@ -12,7 +12,7 @@ use super::Primary;
 use crate::ids::NodeName;
 use crate::partitions::replication::LogPosition;
 use crate::partitions::replication::log::{Log, Payload};
-use crate::partitions::replication::peer::{MissingEntries, Peer, CatchUpStage};
+use crate::partitions::replication::peer::{CatchUpStage, MissingEntries, Peer};
 use crate::time::MonotonicTime;
 
 /// A replica that is missing at most this many committed bytes has no backlog.

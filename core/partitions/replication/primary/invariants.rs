@@ -5,7 +5,7 @@
 
 use super::{Phase, Primary};
 use crate::partitions::replication::log::Payload;
-use crate::partitions::replication::peer::{Peer, CatchUpStage};
+use crate::partitions::replication::peer::{CatchUpStage, Peer};
 use crate::self_checks::{Validity, require};
 
 impl<E: Payload> Primary<E> {

@@ -12,7 +12,7 @@
 use super::{Action, PendingChange, Phase, Primary};
 use crate::ids::NodeName;
 use crate::partitions::replication::log::Payload;
-use crate::partitions::replication::peer::{Peer, CatchUpStage};
+use crate::partitions::replication::peer::{CatchUpStage, Peer};
 use crate::partitions::replication::{Change, ReplicaId};
 use crate::time::MonotonicTime;
 

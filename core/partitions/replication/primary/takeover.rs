@@ -3,7 +3,7 @@
 use super::{Action, LogSource, Phase, Primary};
 use crate::ids::NodeName;
 use crate::mark;
-use crate::partitions::replication::log::{Body, ReplicatedEntry, Payload};
+use crate::partitions::replication::log::{Body, Payload, ReplicatedEntry};
 use crate::partitions::replication::peer::Peer;
 use crate::partitions::replication::wire::Request;
 use crate::partitions::replication::{LogPosition, ReplicaId, SealProgress};

@@ -5,7 +5,7 @@
 //! ```
 
 use super::{AckPolicy, ReplicaLog};
-use crate::partitions::replication::log::{ReplicatedEntry, Payload};
+use crate::partitions::replication::log::{Payload, ReplicatedEntry};
 use crate::self_checks::{Validity, require};
 
 /// The bytes of a longer log are not counted again, because that would slow down each step.
@@ -90,7 +90,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::ids::{StoreId, NodeName, PartitionId};
+    use crate::ids::{NodeName, PartitionId, StoreId};
     use crate::partitions::replication::ReplicaId;
 
     #[test]

@@ -10,7 +10,7 @@ use super::{AckPolicy, ReplicaLog};
 use crate::ids::StoreId;
 use crate::partitions::fence::Fence;
 use crate::partitions::replication::log::Payload;
-use crate::partitions::replication::{ReplicatedEntry, LogPosition, ReplicaId};
+use crate::partitions::replication::{LogPosition, ReplicaId, ReplicatedEntry};
 
 /// Number of a write. Each write contains all changes since the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -41,7 +41,8 @@ fn another_mode_begins_with_another_epoch_of_every_partition_on_the_same_primari
         let committed =
             world.snapshots.iter().find(|snapshot| snapshot.users().spec.mode == Mode::Sync).unwrap();
         let previous = &world.snapshots[committed.version.0 as usize - 2];
-        let changed = epochs(previous).iter().zip(epochs(committed)).all(|(before, now)| before.next() == now);
+        let changed =
+            epochs(previous).iter().zip(epochs(committed)).all(|(before, now)| before.next() == now);
         assert!(changed, "no partition goes on in the former mode");
         let unmoved = placements(&world).into_iter().zip(before);
         assert!(unmoved.into_iter().all(|((_, now), (_, before))| (now.0, now.2) == (before.0, before.2)));

@@ -8,14 +8,14 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::configuration::Key;
-use tumen_core::cluster::consensus::control::{Command, ControlState, BootstrapRecord, InSyncUpdate};
+use tumen_core::cluster::consensus::control::{BootstrapRecord, Command, ControlState, InSyncUpdate};
 use tumen_core::cluster::consensus::lease::{self, Holder, Release, Reply, Request};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::membership::member::{NodeInfo, Zone};
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::{
-    Config, Coordinator, Action, LaggingReplicas, Now, UnreadableReplicas,
+    Action, Config, Coordinator, LaggingReplicas, Now, UnreadableReplicas,
 };
 use tumen_core::cluster::placement::snapshot::{GroupSpec, Mode, Snapshot};
 use tumen_core::ids::*;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tumen_core::MonotonicTime;
 use tumen_core::ids::Epoch;
-use tumen_core::partitions::entry::{Changes, LogEntry, KindIndex};
+use tumen_core::partitions::entry::{Changes, KindIndex, LogEntry};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::client::Attempt;

@@ -11,7 +11,7 @@ use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{Keyed, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::client::{
-    Attempt, AttemptFailure, Action, RequestTicket, SessionClient,
+    Action, Attempt, AttemptFailure, RequestTicket, SessionClient,
 };
 use tumen_core::partitions::session::resting::seed_for_casts;
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits};

@@ -1,6 +1,6 @@
 //! Actions that the adversary can take in a state, and their results. The real state machines take all decisions.
 
-use tumen_core::cluster::consensus::lease::{Decision, Action as HolderAction, Release, Request};
+use tumen_core::cluster::consensus::lease::{Action as HolderAction, Decision, Release, Request};
 use tumen_core::{Epoch, Term};
 
 use super::mutant::Mutant;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use stateright::{Model, Property};
 use tumen_core::entities::messages::requests::{Batch, Receipt};
-use tumen_core::entities::messages::{MARKS, Marks, Moves, Number, Outbox, MessageLocation};
+use tumen_core::entities::messages::{MARKS, Marks, MessageLocation, Moves, Number, Outbox};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::collections::decode_items;
 use tumen_core::table::{CollectionId, Payload, Row};
@@ -330,7 +330,10 @@ impl Model for World {
                 if self.is(Mutant::RemovesInAnotherEntry) {
                     log.append(change.take(), &Moves::default());
                 }
-                log.append(change, &Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() });
+                log.append(
+                    change,
+                    &Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() },
+                );
             }
             Action::Hold => {
                 state.left.cuts -= 1;

@@ -8,7 +8,7 @@ use super::world::{
     STAYS_LOST, SURVIVES, State, Value, World,
 };
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::partitions::replication::{ReplicatedEntry, Phase};
+use tumen_core::partitions::replication::{Phase, ReplicatedEntry};
 use tumen_core::self_checks::Validity;
 
 impl World {

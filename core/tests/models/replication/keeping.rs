@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::wire::Request;
-use tumen_core::partitions::replication::{AckPolicy, ReplicatedEntry, ReplicaLog};
+use tumen_core::partitions::replication::{AckPolicy, ReplicaLog, ReplicatedEntry};
 
 use super::mutant::Mutant;
 use super::world::{Action, Message, NOTHING_DESTROYED, Role, State, Value, World, partition};

@@ -2,7 +2,8 @@
 
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, DeferredReply, DiskWrite, Action as PrimaryAction, ReplicatedEntry, Phase, Primary, ReplicaLog, SavedReplica,
+    AckPolicy, Action as PrimaryAction, DeferredReply, DiskWrite, Phase, Primary, ReplicaLog,
+    ReplicatedEntry, SavedReplica,
 };
 
 use super::keeping::check_kept;
@@ -549,8 +550,10 @@ impl World {
             }
             Role::Primary(primary) => primary.handle_written(now, ticket),
         };
-        let (leave, wait) =
-            node.waiting.drain(..).partition(|(_, response)| response.after.is_none_or(|after| after <= ticket));
+        let (leave, wait) = node
+            .waiting
+            .drain(..)
+            .partition(|(_, response)| response.after.is_none_or(|after| after <= ticket));
         node.waiting = wait;
         self.run(state, at, actions);
         let leave: Vec<(u8, DeferredReply<Value>)> = leave;

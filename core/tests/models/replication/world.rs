@@ -16,12 +16,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use stateright::{Model, Property};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
-use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, NodeName, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Change, Config, DeferredReply, DiskWrite, ReplicatedEntry, Payload, Primary, Record, ReplicaId,
-    ReplicaLog, SavedReplica,
+    AckPolicy, Change, Config, DeferredReply, DiskWrite, Payload, Primary, Record, ReplicaId, ReplicaLog,
+    ReplicatedEntry, SavedReplica,
 };
 use tumen_core::{MonotonicTime, Revision};
 

@@ -2,8 +2,8 @@
 
 use tumen_actors::overload::limits::LimitReport;
 use tumen_actors::overload::queue_budget::QueueBudget;
-use tumen_actors::supervision::{Count, KindCount, KindMailboxes, ActorTracker};
-use tumen_actors::usage::{UsageRow, Tally};
+use tumen_actors::supervision::{ActorTracker, Count, KindCount, KindMailboxes};
+use tumen_actors::usage::{Tally, UsageRow};
 use tumen_core::SortedMap;
 use tumen_core::cluster::health::outcomes::{Receiver, Verdict};
 use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};

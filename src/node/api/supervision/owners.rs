@@ -74,7 +74,8 @@ impl<'a> Listing<'a> {
     fn entry(&mut self, name: &Name) -> Option<TreeEntry> {
         let names = self.node.name_client();
         let child = names.child_info(name)?;
-        let mut entry = self.node.runtime().lease_guard().actor_tracker().past_of(&actor_name(name, &child.spec));
+        let mut entry =
+            self.node.runtime().lease_guard().actor_tracker().past_of(&actor_name(name, &child.spec));
         entry.node = child.stage.node().map(|host| host.node.to_string());
 
         if let Some(actor) = self.troubled.iter().find(|actor| actor.is_child(&entry.name)) {

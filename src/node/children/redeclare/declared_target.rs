@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_actors::names::children::child::actor_name;
 use tumen_actors::maintenance_timer;
+use tumen_actors::names::children::child::actor_name;
 use tumen_core::SortedMap;
 use tumen_core::names::children::permanently_failed::{self, PermanentlyFailed};
 use tumen_core::names::children::shards::{self, SetCommand};
@@ -173,7 +173,8 @@ impl DeclaredTarget {
 
     /// Returns the last error of a child with the declared version, for people.
     pub(super) fn last_error(&self, node: &Node, child: &Name) -> String {
-        let past = node.runtime().lease_guard().actor_tracker().past_of(&actor_name(child, &self.declared.spec));
+        let past =
+            node.runtime().lease_guard().actor_tracker().past_of(&actor_name(child, &self.declared.spec));
         (past.last_error)
             .or_else(|| Some(given_up(node, child)?.why))
             .or_else(|| node.name_client().reason_not_running(child))
@@ -198,7 +199,8 @@ impl Sets {
         let begun = Instant::now();
         let count = version.count;
         let changes_count = self.get(set).is_some_and(|known| known.record.declared != count);
-        self.send(set, SetCommand::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true }).await?;
+        self.send(set, SetCommand::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true })
+            .await?;
         if changes_count && version.wanted != count {
             self.send(set, SetCommand::Resize(version.wanted)).await?;
         }

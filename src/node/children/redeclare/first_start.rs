@@ -62,7 +62,11 @@ fn subject_of<'a>(node: &Node, subjects: &'a [DeclaredTarget], child: &Name) -> 
     missing.find(|it| it.former_names.contains(child) || table.later_names(&it.name).contains(child))
 }
 
-async fn wait_for_change(node: &Node, subject: &DeclaredTarget, info: &ChildStartInfo) -> Result<(), FactoryError> {
+async fn wait_for_change(
+    node: &Node,
+    subject: &DeclaredTarget,
+    info: &ChildStartInfo,
+) -> Result<(), FactoryError> {
     // The change and the order to stop are one entry of the log, so the stage is read last.
     while is_about_to_change(node, subject, &info.name).await || is_stopping(node, &info.name) {
         tracing::debug!(name = %info.name, "start waits for a change of its declaration");

@@ -69,7 +69,8 @@ impl ShardClient {
     /// # Errors
     /// There is no such set or index, or the set doesn't run until an operator acts.
     pub(crate) fn find(&self, set: &Name, target: Target) -> Result<Option<Name>> {
-        let not_started = || self.sets.obstacle(set).map_or(Ok(None), |reason| Err(self.halted(set, &reason)));
+        let not_started =
+            || self.sets.obstacle(set).map_or(Ok(None), |reason| Err(self.halted(set, &reason)));
         let Some(known) = self.sets.get(set) else {
             let may_come = self.sets.declaration(set).is_some() || self.sets.table().awaits_copy();
             return if may_come { not_started() } else { Err(self.blame(set, self.sets.not_found(set))) };
@@ -82,7 +83,8 @@ impl ShardClient {
         }
         let index = target.index(record.wanted_layout());
         if index >= record.wanted {
-            let reason = format!("the set {set} has {} shards, and none with the index {index}", record.wanted);
+            let reason =
+                format!("the set {set} has {} shards, and none with the index {index}", record.wanted);
             return Err(self.blame(set, Error::NotFound(reason)));
         }
         if record.count != record.wanted {

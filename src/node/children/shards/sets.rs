@@ -9,7 +9,7 @@ use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
 use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::names::children::permanently_failed;
-use tumen_core::names::children::shards::{self, Mapping, SetCommand, Record};
+use tumen_core::names::children::shards::{self, Mapping, Record, SetCommand};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of};
 use tumen_core::sorting::SharedSort;

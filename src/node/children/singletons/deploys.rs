@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_actors::names::{NameFailure, NameTable};
 use tumen_actors::maintenance_timer;
+use tumen_actors::names::{NameFailure, NameTable};
 use tumen_core::names::children::declaration::{self, Heir};
 use tumen_core::names::children::schedules;
 use tumen_core::names::children::specification::is_same_child;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tumen_actors::maintenance_timer;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
-use tumen_actors::maintenance_timer;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::JobForm;
 use tumen_core::supervision::Trouble;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tumen_actors::maintenance_timer;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
-use tumen_actors::maintenance_timer;
 use tumen_core::names::{Name, directories};
 use tumen_core::supervision::Trouble;
 

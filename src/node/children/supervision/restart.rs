@@ -156,7 +156,8 @@ impl Restarts {
                 let entity = ActorName::new(Role::Entity, kind, name);
                 let has_kind = self.entities.entity_kinds().all.iter().any(|it| it.name == kind.as_str());
                 let partition = self.partitions.partition_of(name.as_bytes());
-                let is_running = has_kind && partition.is_ok_and(|it| actor_tracker.restart_entity(&entity, it));
+                let is_running =
+                    has_kind && partition.is_ok_and(|it| actor_tracker.restart_entity(&entity, it));
                 actor_tracker.start_waiting(|it| *it == entity) || is_running
             }
             Target::Kind { kind } => actor_tracker.start_waiting(|it| it.kind == *kind),

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use tumen_actors::maintenance_timer;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
 use tumen_actors::supervision::own_starts::{Family, Starts};
-use tumen_actors::maintenance_timer;
 use tumen_core::ids::{Kind, NodeName};
 use tumen_core::supervision::Trouble;
 
@@ -50,7 +50,8 @@ pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
         return None;
     }
 
-    let detail = format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {reason}", node.name());
+    let detail =
+        format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {reason}", node.name());
     let reported = actor_tracker.report(actor_name(&child.name, &child.spec), Trouble::FailsToStart, detail);
     let mover = node.names().mover().clone();
     let here = node.id().clone();

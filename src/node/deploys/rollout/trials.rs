@@ -73,8 +73,10 @@ impl Trials {
         let now = Instant::now();
         let kinds = node.names().child_kinds().into_iter().map(Family::Kind);
         let sets = node.shard_client().sets.names().into_iter().map(Family::Set);
-        let subjects =
-            singletons.into_iter().map(TrialTarget::Singleton).chain(kinds.chain(sets).map(TrialTarget::Family));
+        let subjects = singletons
+            .into_iter()
+            .map(TrialTarget::Singleton)
+            .chain(kinds.chain(sets).map(TrialTarget::Family));
         let trial = |subject| Trial {
             subject,
             steady_since: now,
@@ -114,7 +116,10 @@ impl Trial {
         let _former_report = self.reported.take();
         // A small set soon takes its shard back.
         if let TrialTarget::Family(set @ Family::Set(_)) = &self.subject
-            && matches!(node.runtime().lease_guard().actor_tracker().own_starts().of(set), Some(Starts::Succeeded))
+            && matches!(
+                node.runtime().lease_guard().actor_tracker().own_starts().of(set),
+                Some(Starts::Succeeded)
+            )
         {
             return None;
         }

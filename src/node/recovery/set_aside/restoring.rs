@@ -74,12 +74,16 @@ impl SetAsideData {
     ) -> Result<Option<FilePiece>, RestoreError> {
         let request = codec::encode(request);
         let response = if node == self.cluster.own_name() {
-            tokio::time::timeout(RESPONSE_WITHIN, self.respond_for_restore(&request)).await.ok().map(Bytes::from)
+            tokio::time::timeout(RESPONSE_WITHIN, self.respond_for_restore(&request))
+                .await
+                .ok()
+                .map(Bytes::from)
         } else {
             self.cluster.ask(node, PeerQuery::ReadSetAside, &request, RESPONSE_WITHIN).await.ok()
         };
 
-        let response = response.and_then(|response| codec::decode::<PieceReply>(&response, FRAME_LEN_MAX).ok());
+        let response =
+            response.and_then(|response| codec::decode::<PieceReply>(&response, FRAME_LEN_MAX).ok());
         response.ok_or(RestoreError::NoAnswer)?.map_err(RestoreError::Failed)
     }
 

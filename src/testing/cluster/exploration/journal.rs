@@ -13,7 +13,7 @@ use tracing::Dispatch;
 use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::util::SubscriberInitExt;
-use tumen_actors::{task, maintenance_timer};
+use tumen_actors::{maintenance_timer, task};
 
 /// Each sort of line has a list of its own, so that a series of freezes doesn't displace the fault that did the damage.
 const NODE_FAULTS_KEPT: usize = 20;

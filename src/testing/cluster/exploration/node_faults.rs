@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tumen_actors::{task, maintenance_timer};
+use tumen_actors::{maintenance_timer, task};
 use tumen_core::cluster::placement::snapshot::Mode;
 
 use super::cluster::{ExploredCluster, Phase};

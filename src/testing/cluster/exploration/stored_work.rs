@@ -113,7 +113,8 @@ fn describe_effects(mut effects: Vec<PendingEffect>) -> String {
 
 /// Returns one line for each message.
 pub(super) fn describe_all(messages: Result<Vec<UndeliveredMessage>>, fate: &str) -> String {
-    let messages = messages.unwrap_or_else(|reason| panic!("the undelivered messages can't be listed: {reason}"));
+    let messages =
+        messages.unwrap_or_else(|reason| panic!("the undelivered messages can't be listed: {reason}"));
     let describe = |UndeliveredMessage { name, to, from, error, returned, .. }| match returned {
         Some(reason) => {
             let from = from.unwrap_or_default();

@@ -87,7 +87,11 @@ impl ChildActor {
             let detail = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
                           or drain, waits until that task reaches an `await` or this process exits";
             reported.get_or_insert_with(|| {
-                supervised.actor_tracker().report(supervised.actor().clone(), Trouble::Blocking, detail.to_owned())
+                supervised.actor_tracker().report(
+                    supervised.actor().clone(),
+                    Trouble::Blocking,
+                    detail.to_owned(),
+                )
             });
         }
     }

@@ -138,7 +138,8 @@ async fn store_or_fail(
     // The stop may drop this future at its deadline.
     *copy_client.last_failure.lock() = Some(CopyFailure::Timeout(parts.lifecycle.stop_within));
     let outcome = storing.await;
-    *copy_client.last_failure.lock() = outcome.clone().err().filter(|reason| *reason != CopyFailure::Incomplete);
+    *copy_client.last_failure.lock() =
+        outcome.clone().err().filter(|reason| *reason != CopyFailure::Incomplete);
     outcome
 }
 

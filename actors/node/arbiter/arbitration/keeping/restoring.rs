@@ -28,7 +28,7 @@ use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering::NotRecovered;
 use crate::opaque::Opaque;
-use crate::{task, maintenance_timer};
+use crate::{maintenance_timer, task};
 
 /// Interval between checks for directories that await the copy, while the node waits for one.
 const RETRY_AFTER: Duration = Duration::from_millis(50);

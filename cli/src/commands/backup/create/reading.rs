@@ -160,7 +160,8 @@ pub(crate) fn read_records(
     mut on_record: impl FnMut(&[u8]) -> Result<(), CliError>,
     on_gaps: impl Fn(Vec<MissingData>),
 ) -> Result<(), CliError> {
-    let no_response = |reason: String| CliError::NoResponse { url: client.base().to_owned(), reason, order: false };
+    let no_response =
+        |reason: String| CliError::NoResponse { url: client.base().to_owned(), reason, order: false };
     let unexpected = |reason: serde_json::Error| client.unexpected(reason.to_string());
 
     let mut lines = BufReader::new(client.stream(path)?);

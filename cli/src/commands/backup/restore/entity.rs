@@ -97,9 +97,11 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let options = format!("{overdue}&drop_messages={}", args.drop_messages);
     let report = if pauses {
         on_interrupt(|| format!("interrupted: {PAUSED}"));
-        found.send_in_pause(client, &begin, &overdue, &options).map_err(|reason| match unfinished(client) {
-            Ok(None) => reason,
-            Ok(Some(_)) | Err(_) => CliError::Backup(format!("{reason}; {PAUSED}")),
+        found.send_in_pause(client, &begin, &overdue, &options).map_err(|reason| {
+            match unfinished(client) {
+                Ok(None) => reason,
+                Ok(Some(_)) | Err(_) => CliError::Backup(format!("{reason}; {PAUSED}")),
+            }
         })?
     } else {
         on_interrupt(|| format!("interrupted: {MAY_STILL_RUN}"));

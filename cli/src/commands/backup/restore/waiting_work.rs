@@ -67,7 +67,8 @@ impl WaitingWork {
             }
             Some(ExportPart::Letter { change, .. }) => {
                 for (location, _, message) in ExportPart::messages_in(change) {
-                    if let Some(name) = DurableMessage::decode(&message).and_then(|message| effects::name_of(message.to))
+                    if let Some(name) =
+                        DurableMessage::decode(&message).and_then(|message| effects::name_of(message.to))
                         && location == MessageLocation::Inbox
                     {
                         *self.effects.entry(name.to_owned()).or_default() += 1;

@@ -110,7 +110,8 @@ fn ask(client: &Client, node: &Node) -> MemberResponse {
         }
         Ok(health) if health.boot != node.boot => MemberResponse::Restarted,
         Ok(_) => match client.share_token(member) {
-            Some(member) => views_at(&member).map_or_else(|reason| MemberResponse::Runs(cause(&reason)), MemberResponse::Views),
+            Some(member) => views_at(&member)
+                .map_or_else(|reason| MemberResponse::Runs(cause(&reason)), MemberResponse::Views),
             None => MemberResponse::Runs(format!(
                 "the token is sent to other hosts only over HTTPS; run `tumen doctor --http {address}`"
             )),

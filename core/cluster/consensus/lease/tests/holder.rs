@@ -140,7 +140,8 @@ fn a_holder_turns_to_a_new_leader_at_once() {
     assert_eq!(holder.handle_leader(at(101), name("a")), [], "the same again");
     let again = holder.handle_leader(at(160), name("a"));
     let [Action::SendRequest { request, .. }] = &again[..] else { panic!("it was met again: {again:?}") };
-    holder.handle_reply(at(161), rejection_reply(request, LeaseDenial::NotLeader { leader: Some(name("b")) }));
+    holder
+        .handle_reply(at(161), rejection_reply(request, LeaseDenial::NotLeader { leader: Some(name("b")) }));
     let actions = holder.handle_wake(holder.wake_at());
     assert!(
         matches!(&actions[..], [Action::SendRequest { to: Some(to), .. }] if *to == name("b")),
@@ -152,7 +153,10 @@ fn a_holder_turns_to_a_new_leader_at_once() {
 fn a_holder_without_a_lease_sends_a_request_once_it_applied_a_snapshot() {
     let mut holder = leased_holder();
     let request = sent_request(&holder.handle_wake(at(2000)));
-    holder.handle_reply(at(2001), rejection_reply(&request, LeaseDenial::Expired { after: Some(snapshot_id(2)) }));
+    holder.handle_reply(
+        at(2001),
+        rejection_reply(&request, LeaseDenial::Expired { after: Some(snapshot_id(2)) }),
+    );
     holder.handle_snapshot_applied(at(2002), &snapshot(2, [1, 1], "a", 2));
     assert_eq!(holder.wake_at(), at(2002));
     assert_eq!(sent_request(&holder.handle_wake(at(2002))).applied_snapshot, snapshot_id(2));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Need, Needs, NeedTarget};
+use super::{Need, NeedTarget, Needs};
 use crate::SortedMap;
 use crate::cluster::health::margin::{ConsequenceKind, Facts};
 use crate::cluster::membership::member::Member;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::deploys::kinds::{KnownKinds, KindIdTable, UnknownKindIds};
+use crate::cluster::deploys::kinds::{KindIdTable, KnownKinds, UnknownKindIds};
 use crate::cluster::membership::member::{Member, NodeInfo};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::GroupId;

@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::ask_error::AskError;
-use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::configuration::settings::InvalidSetting;
 use crate::cluster::consensus::control::BootstrapRecord;
 use crate::cluster::consensus::lease::{Config, FORMER_DEFAULT, Grantor, Origin, Setting, SnapshotId, Tuner};
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, NodeInfo};
 use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Generation, NodeBoot, NodeName};
 use crate::time::MonotonicTime;
@@ -105,9 +105,12 @@ impl LeaseChange {
         if let Some(length) = length.filter(|length| !(shortest..=REQUESTED_MAX).contains(length)) {
             let reason =
                 format!("expected {shortest:?} (twice election_timeout_max) to {REQUESTED_MAX:?}, or `auto`");
-            return Err(
-                InvalidSetting::Value { setting: "lease".into(), value: format!("{length:?}"), why: reason }.into()
-            );
+            return Err(InvalidSetting::Value {
+                setting: "lease".into(),
+                value: format!("{length:?}"),
+                why: reason,
+            }
+            .into());
         }
         check_versions(snapshot, nodes)?;
         let requested = length.map_or(Requested::Automatic, Requested::Length);

@@ -17,14 +17,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::ask_error::AskError;
-use crate::cluster::placement::coordinator::proposals::Proposals;
-use crate::cluster::placement::coordinator::{Action, Now};
 use crate::SortedMap;
 use crate::cluster::consensus::control::{Command, CommandOutcome};
 use crate::cluster::consensus::lease::Grantor;
 use crate::cluster::consensus::requests::AcceptLossOutcome;
 use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::proposals::Proposals;
+use crate::cluster::placement::coordinator::{Action, Now};
 use crate::cluster::placement::draft::Draft;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::recovery::accepted_losses::AcceptedLosses;
@@ -219,8 +219,7 @@ impl PendingLosses {
     /// Raft responded to the proposal that accepts a loss.
     pub(crate) fn handle_outcome(&mut self, outcome: Option<&CommandOutcome>) {
         // This response belongs to an earlier snapshot, which was current when this one was proposed.
-        let earlier =
-            |version: Version| matches!(outcome, Some(CommandOutcome::Published { version: v }) if *v < version);
+        let earlier = |version: Version| matches!(outcome, Some(CommandOutcome::Published { version: v }) if *v < version);
         let Some(ProposedLoss { partition, version }) = self.proposed.take_if(|it| !earlier(it.version))
         else {
             return;

@@ -18,12 +18,12 @@
 
 use std::sync::Arc;
 
-use crate::cluster::placement::coordinator::ask_error::AskError;
-use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::lease::SnapshotId;
 use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::member::Member;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::placement::draft::{Draft, Handover};
 use crate::cluster::placement::snapshot::{GroupPlan, Mode, Snapshot};
 

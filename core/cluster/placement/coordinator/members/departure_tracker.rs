@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Action;
-use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{Departure, KnownNodes};
 use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, ExpectedVersion, Key, Write};
 use crate::cluster::consensus::control::{Command, CommandOutcome};
 use crate::cluster::membership::departures::{self, Departures};
 use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::placement::coordinator::Action;
+use crate::cluster::placement::coordinator::config::Config;
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};
 use crate::ids::{Boot, ConfigVersion, NodeBoot, NodeName, Term};
 use crate::time::MonotonicTime;
@@ -222,7 +222,12 @@ impl DepartureTracker {
     }
 
     /// Time at which a member that is gone is removed.
-    pub(crate) fn expiry(&self, member: &Member, nodes: &KnownNodes, config: &Config) -> Option<MonotonicTime> {
+    pub(crate) fn expiry(
+        &self,
+        member: &Member,
+        nodes: &KnownNodes,
+        config: &Config,
+    ) -> Option<MonotonicTime> {
         let seen = nodes.get(member.name())?;
         let since = seen.gone_since?;
         match member.status {

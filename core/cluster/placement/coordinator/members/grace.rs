@@ -31,7 +31,12 @@ impl Silence {
     }
 
     /// Returns the time at which the member is lost. `closed_at` is set if its connections have closed.
-    pub(crate) fn grace_end(self, closed_at: Option<MonotonicTime>, grace: Duration, lease: Duration) -> MonotonicTime {
+    pub(crate) fn grace_end(
+        self,
+        closed_at: Option<MonotonicTime>,
+        grace: Duration,
+        lease: Duration,
+    ) -> MonotonicTime {
         if grace.is_zero() {
             return self.since;
         }

@@ -9,12 +9,12 @@
 
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Action;
-use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{KnownNode, KnownNodes};
 use crate::SortedMap;
 use crate::backoff::Backoff;
 use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::placement::coordinator::Action;
+use crate::cluster::placement::coordinator::config::Config;
 use crate::ids::{NodeBoot, NodeName};
 use crate::time::MonotonicTime;
 

@@ -12,10 +12,10 @@
 
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::PLANNING_PAUSE;
 use super::follow_up::RebalanceFollowUp;
 use super::late_releases::LateReleases;
 use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::coordinator::PLANNING_PAUSE;
 use crate::cluster::placement::draft::{Draft, Handover};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::Version;

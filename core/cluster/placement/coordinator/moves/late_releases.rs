@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::PLANNING_PAUSE;
 use super::follow_up::RebalanceFollowUp;
 use crate::SortedMap;
 use crate::backoff::Backoff;
+use crate::cluster::placement::coordinator::PLANNING_PAUSE;
 use crate::cluster::placement::draft::{Draft, Handover};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::PartitionId;
@@ -34,7 +34,13 @@ pub(crate) struct LateReleases {
 
 impl LateReleases {
     /// Records that the wait for a draft's releases is over, and that the releases in `late` are missing.
-    pub(crate) fn record(&mut self, now: MonotonicTime, late: &[Handover], balances: bool, are_optional: bool) {
+    pub(crate) fn record(
+        &mut self,
+        now: MonotonicTime,
+        late: &[Handover],
+        balances: bool,
+        are_optional: bool,
+    ) {
         if late.is_empty() {
             return;
         }

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Action;
-use crate::cluster::placement::coordinator::changes::losses::PendingLosses;
-use crate::cluster::placement::coordinator::primaries::Primaries;
-use crate::cluster::placement::coordinator::changes::setting_change::SettingChange;
 use crate::SortedMap;
 use crate::cluster::consensus::lease::{Grantor, Release};
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::placement::coordinator::Action;
+use crate::cluster::placement::coordinator::changes::losses::PendingLosses;
+use crate::cluster::placement::coordinator::changes::setting_change::SettingChange;
+use crate::cluster::placement::coordinator::primaries::Primaries;
 use crate::cluster::placement::draft::{Draft, Handover};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
@@ -200,7 +200,11 @@ impl PendingDraft {
 }
 
 /// Keeps only the handovers whose previous primary may still be serving.
-pub(crate) fn still_serving(now: MonotonicTime, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
+pub(crate) fn still_serving(
+    now: MonotonicTime,
+    grantor: &Grantor,
+    handovers: Vec<Handover>,
+) -> Vec<Handover> {
     let free = |h: &Handover| grantor.allows_new_epoch(now, &h.from, h.partition, h.epoch);
     handovers.into_iter().filter(|handover| !free(handover)).collect()
 }

@@ -12,11 +12,11 @@
 
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Now;
 use crate::SortedMap;
 use crate::cluster::health::PausedFailback;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;
+use crate::cluster::placement::coordinator::Now;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::time::MonotonicTime;
@@ -93,8 +93,12 @@ impl Failbacks {
                 let factor = before.checked_sub(1).map_or(0, |doublings| 1 << doublings.min(DOUBLINGS_MAX));
                 let count = before.saturating_add(1);
                 let delay = first_pause * factor;
-                let failures =
-                    Failures { count, pause: delay, phase: Phase::Absent, phase_ends_at: now.moment + ABSENT_MAX };
+                let failures = Failures {
+                    count,
+                    pause: delay,
+                    phase: Phase::Absent,
+                    phase_ends_at: now.moment + ABSENT_MAX,
+                };
                 self.nodes.insert(member.name().clone(), failures);
             } else if let Some(failures) = self.nodes.get_mut(member.name())
                 && failures.phase == Phase::Absent

@@ -6,7 +6,7 @@ use crate::SortedMap;
 use crate::cluster::deploys::programs::{PartitionKind, Programs};
 use crate::cluster::membership::member::Member;
 use crate::cluster::membership::silent_members::Presence;
-use crate::cluster::placement::failed_starts::{FailedStartsReport, Reports, FailureStage, WorkerId};
+use crate::cluster::placement::failed_starts::{FailedStartsReport, FailureStage, Reports, WorkerId};
 use crate::ids::{Kind, NodeName};
 
 /// Number of nodes on which a worker has to fail before its partition counts as the cause, and stays where it is.

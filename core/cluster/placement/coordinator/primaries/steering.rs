@@ -42,7 +42,11 @@ impl<'a> Steering<'a> {
 
     /// Adds a replica on a fitter node to each row that has no replica on such a node. `applies` selects rows by their
     /// first node.
-    pub(crate) fn place_replicas(&self, rows: &mut [ReplicaList], applies: impl Fn(&Assignment, &NodeName) -> bool) {
+    pub(crate) fn place_replicas(
+        &self,
+        rows: &mut [ReplicaList],
+        applies: impl Fn(&Assignment, &NodeName) -> bool,
+    ) {
         let mut load = Load::of(rows.iter().flatten());
         for ((partition, row), old) in (0..).zip(rows).zip(&self.snapshot.users().assignments) {
             if !row.first().is_some_and(|first| applies(old, first)) {
@@ -88,7 +92,11 @@ impl<'a> Steering<'a> {
     }
 
     /// Puts the fittest node first in each row, among its nodes and its present primary.
-    pub(crate) fn choose_primaries(&self, rows: &mut [ReplicaList], has_data: impl Fn(u32, &NodeName) -> bool) {
+    pub(crate) fn choose_primaries(
+        &self,
+        rows: &mut [ReplicaList],
+        has_data: impl Fn(u32, &NodeName) -> bool,
+    ) {
         let mut load = Load::of(rows.iter().filter_map(|row| row.first()));
         for ((partition, row), old) in (0..).zip(rows).zip(&self.snapshot.users().assignments) {
             let Some(first) = row.first().and_then(|name| self.contenders.get(name)) else { continue };

@@ -11,11 +11,11 @@
 //! strategy truncates each row to its usual length, so the extra replicas are added to each draft again, on the nodes
 //! that already have them.
 
-use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
-use crate::cluster::placement::coordinator::primaries::Primaries;
 use super::replica_placement::Receivers;
 use crate::cluster::configuration::Configuration;
 use crate::cluster::membership::member::Member;
+use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
+use crate::cluster::placement::coordinator::primaries::Primaries;
 use crate::cluster::placement::draft::Draft;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::replication::quorum_floor::Floor;

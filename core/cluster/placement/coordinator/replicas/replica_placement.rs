@@ -9,10 +9,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
 use crate::SortedMap;
 use crate::assignment::{Candidate, Layout};
 use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
 use crate::cluster::placement::directory_replicas;
 use crate::cluster::placement::draft::{Draft, ReplicaList};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};

@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::placement::coordinator::ask_error::AskError;
-use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
 use super::previous_replicas::PreviousReplicas;
-use crate::cluster::placement::coordinator::primaries::Primaries;
 use super::replica_placement::{
     candidates, layout_of, wanted_replicas, with_drained_replicas, without_directories,
 };
@@ -16,6 +13,9 @@ use crate::cluster::consensus::control::BootstrapRecord;
 use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::membership::silent_members::Presence;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
+use crate::cluster::placement::coordinator::primaries::Primaries;
 use crate::cluster::placement::draft::{Draft, ReplicaList};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::cluster::replication::replica_set::ReplicaId;

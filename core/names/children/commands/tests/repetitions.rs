@@ -11,7 +11,11 @@ fn starting() -> TestPrimary {
 }
 
 /// Lets this time pass, and returns when the command was repeated, and the number of audits.
-fn repetitions(primary: &mut TestPrimary, millis: std::ops::Range<u64>, responses: bool) -> (Vec<u64>, usize) {
+fn repetitions(
+    primary: &mut TestPrimary,
+    millis: std::ops::Range<u64>,
+    responses: bool,
+) -> (Vec<u64>, usize) {
     let mut starts = Vec::new();
     let mut audits = 0;
     for now in millis.step_by(100) {

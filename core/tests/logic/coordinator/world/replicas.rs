@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tumen_core::MonotonicTime;
-use tumen_core::cluster::consensus::control::{Command, InSyncUpdate, CommandOutcome};
+use tumen_core::cluster::consensus::control::{Command, CommandOutcome, InSyncUpdate};
 use tumen_core::cluster::placement::snapshot::{Assignment, Snapshot};
-use tumen_core::ids::{Epoch, StoreId, NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId, StoreId};
 use tumen_core::partitions::replica_set::{Change, ReplicaId};
 use tumen_core::partitions::replication::{LogPosition, LossNotAccepted, SealProgress};
 
@@ -80,8 +80,9 @@ impl World {
                 continue;
             }
             // A node has only one replica, so its previous store is removed before any other.
-            let previous =
-                record.life_on(&replica.node).map(|store_id| ReplicaId { node: replica.node.clone(), life: store_id });
+            let previous = record
+                .life_on(&replica.node)
+                .map(|store_id| ReplicaId { node: replica.node.clone(), life: store_id });
             let goes = || record.members.iter().find(|old| !wanted.contains(old) && **old != mine).cloned();
             return Some(match previous.or_else(goes) {
                 Some(old) => Change::Swap(old, replica),

@@ -76,7 +76,8 @@ impl World {
                     Message::Report(from, response) => {
                         let now = self.now;
                         let primary = self.primary.as_mut().unwrap();
-                        let actions = primary.commands.handle_report(now, &primary.committed, &from, response);
+                        let actions =
+                            primary.commands.handle_report(now, &primary.committed, &from, response);
                         self.perform(actions, false);
                     }
                     Message::Claim(..) => {}

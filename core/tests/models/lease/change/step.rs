@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::consensus::lease::{Config, Contacts, Action as HolderAction, FORMER_DEFAULT, Grantor, Setting};
+use tumen_core::cluster::consensus::lease::{
+    Action as HolderAction, Config, Contacts, FORMER_DEFAULT, Grantor, Setting,
+};
 use tumen_core::{MonotonicTime, check};
 
 use super::action::{Action, SERVER_CLOCKS};
