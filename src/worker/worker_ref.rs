@@ -174,9 +174,9 @@ impl<W: Worker> WorkerRef<W> {
         W: Handle<M>,
     {
         let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
-        if let Some((key, partition)) = local_partition::<W, M>(self) {
+        if let Some((key, _)) = local_partition::<W, M>(self) {
             let prepared = self.node.message_sender().prepare_local(message, options.idempotent);
-            let call = self.node.worker_client().call_local(key, partition, prepared, options);
+            let call = self.node.worker_client().call_local(key, &self.route, prepared, options);
             return Either::Left(call.map(read_local::<M::Reply>));
         }
 

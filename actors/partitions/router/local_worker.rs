@@ -46,6 +46,15 @@ pub struct LocalWorkerCall<'a> {
     is_change: bool,
 }
 
+impl WorkerRoute {
+    /// Returns the partition's index or [`NOT_LOCAL`], unless the routing table has changed since the lookup.
+    #[inline]
+    fn index_at(&self, table_changes: u32) -> Option<u32> {
+        let known = self.0.load(Ordering::Relaxed);
+        (known >> 32 == u64::from(table_changes)).then_some(known as u32)
+    }
+}
+
 impl Clone for WorkerRoute {
     fn clone(&self) -> Self {
         Self(AtomicU64::new(self.0.load(Ordering::Relaxed)))
@@ -57,13 +66,13 @@ impl Router {
     #[inline]
     pub fn local_partition(&self, route: &WorkerRoute, key: &[u8], kind: &str) -> Option<PartitionId> {
         let table_changes = self.shared.table_changes.load(Ordering::Acquire);
-        let known = route.0.load(Ordering::Relaxed);
-        let index = if known >> 32 == u64::from(table_changes) {
-            known as u32
-        } else {
-            let index = self.find_local_partition(key, kind)?;
-            route.0.store(u64::from(table_changes) << 32 | u64::from(index), Ordering::Relaxed);
-            index
+        let index = match route.index_at(table_changes) {
+            Some(index) => index,
+            None => {
+                let index = self.find_local_partition(key, kind)?;
+                route.0.store(u64::from(table_changes) << 32 | u64::from(index), Ordering::Relaxed);
+                index
+            }
         };
         (index != NOT_LOCAL).then(|| PartitionId::user(index))
     }
@@ -85,12 +94,12 @@ impl Router {
         Some(found.partition.index)
     }
 
-    /// Puts a call into the inbox of a worker. `target` has the key that [`Self::local_partition`] has resolved to `partition`.
+    /// Puts a call into the inbox of a worker. `target` has the key for which [`Self::local_partition`] has set `route`.
     /// `None`: nothing was sent, and `body` is unchanged.
     #[inline]
     pub fn call_local(
         &self,
-        partition: PartitionId,
+        route: &WorkerRoute,
         target: Target<'_>,
         message: MessageId,
         body: &mut Body,
@@ -101,7 +110,10 @@ impl Router {
         let (kind, DuplicateHandling::AppliedTwice) = shared.kinds.of(GroupId::Users).lookup(message)? else {
             return None;
         };
-        let table_changes = shared.table_changes.load(Ordering::Relaxed);
+
+        // A call may be polled long after its lookup, and another table may have other partitions.
+        let table_changes = shared.table_changes.load(Ordering::Acquire);
+        let partition = PartitionId::user(route.index_at(table_changes).filter(|index| *index != NOT_LOCAL)?);
         let slot = shared.worker_table.slot(partition).filter(|slot| slot.is_open())?;
         let worker = slot.workers().get(kind)?;
         if shared.casts.has_queued(partition, kind) || !shared.lease_guard.admits_messages() {
@@ -175,10 +187,10 @@ impl LocalWorkerCall<'_> {
         open.finish();
         drop(reply);
 
-        // If the table has changed since the attempt, the retry need not wait for another change.
+        // The retry waits for a table that is newer than `version`. If one has arrived since the attempt, it must not wait for another.
         let version = router.routing_table().version();
         let is_same_table = router.shared.table_changes.load(Ordering::Acquire) == table_changes;
-        let version = if is_same_table { version } else { Version::ZERO };
+        let version = if is_same_table { version } else { Version(version.0.saturating_sub(1)) };
         router.resume_call(&call, counted, FailedAttempt { error, version, deadline, is_change }).await
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tumen_actors::caller::changes;
 use tumen_actors::calls::body::{Body, PlainBody};
-use tumen_actors::partitions::router::{CallOptions, Cast, LocalWorkerCall, Target};
+use tumen_actors::partitions::router::{CallOptions, Cast, LocalWorkerCall, Target, WorkerRoute};
 use tumen_actors::{call_chain, trace};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
@@ -112,7 +112,7 @@ impl WorkerClient {
     pub(crate) fn call_local<'a>(
         &'a self,
         key: &'a [u8],
-        partition: PartitionId,
+        route: &'a WorkerRoute,
         mut prepared: PreparedLocal,
         options: CallOptions,
     ) -> impl Future<Output = Result<LocalValue>> + Send {
@@ -122,14 +122,13 @@ impl WorkerClient {
                 Err(error) => return Err(*error),
             };
             let mut inherited = options;
-            self.partitions.check_served(|| Ok(partition))?;
+            self.partitions.check_served(|| self.partitions.partition_of(key))?;
             self.partitions.inherit(&mut inherited)?;
             inherited.idempotent |= message.message_type.is_idempotent;
 
             let target = if message.message_type.has_key { Target::SentKey(key) } else { Target::Key(key) };
             let router = self.partitions.runtime().router();
-            let Some(mut call) =
-                router.call_local(partition, target, message.id, &mut message.body, &inherited)
+            let Some(mut call) = router.call_local(route, target, message.id, &mut message.body, &inherited)
             else {
                 return Box::pin(self.call_prepared(key, Ok(message.encode()), options))
                     .await

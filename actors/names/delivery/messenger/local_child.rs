@@ -153,15 +153,13 @@ impl Messenger {
     /// Locks the queue if this node has a lease and the child runs here. Binds the route if it is missing or stale.
     #[inline]
     fn lock_route<'a>(&self, queue: &'a Arc<NameQueue>) -> Option<RoutedQueue<'a>> {
-        if !self.shared.lease_guard.admits_messages() {
-            return None;
-        }
-
         let members_version = self.shared.table.members_version();
-        queue.lock_routed(members_version).or_else(|| {
+        let routed = queue.lock_routed(members_version).or_else(|| {
             self.bind_route(queue, members_version);
             queue.lock_routed(members_version)
-        })
+        })?;
+        // The lease comes second, so that a node without one also learns which children run elsewhere.
+        self.shared.lease_guard.admits_messages().then_some(routed)
     }
 
     #[cold]
