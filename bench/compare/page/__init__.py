@@ -32,8 +32,11 @@ SECTIONS: dict[str, Callable[[Run], Section]] = {
     "skew": moves.skew,
     "memory": actors.memory,
 }
-HEADLINE_SECTIONS = ("messages", "writes", "failover")
-ORIGIN = "These are medians of "
+# The sections of each table in the README, and the start of the line that names its version and its machine.
+README_TABLES = {
+    ("messages",): "The message rates are medians of ",
+    ("writes", "failover"): "The writes and the pause are medians of ",
+}
 
 
 def write(options: Namespace, target: Path) -> None:
@@ -64,9 +67,10 @@ def write(options: Namespace, target: Path) -> None:
             print(f"{name}: FAILED: {error}", file=sys.stderr)
             failed.append(name)
 
-    # The README names one version and one machine, so its rows come from one run.
-    if all(name in headlines for name in HEADLINE_SECTIONS):
-        write_readme([cells for rows in headlines.values() for cells in rows], run, root)
+    # A table names one version and one machine, so its rows come from one run.
+    for sections, origin in README_TABLES.items():
+        if all(name in headlines for name in sections):
+            write_readme([cells for name in sections for cells in headlines[name]], origin, run, root)
     if failed:
         raise CompareError(f"these sections failed, and keep their former figures: {' '.join(failed)}")
 
@@ -112,18 +116,18 @@ def write_section(name: str, run: Run, root: Path) -> list[list[str]]:
     return section.headlines
 
 
-def write_readme(rows: list[list[str]], run: Run, root: Path) -> None:
+def write_readme(rows: list[list[str]], origin: str, run: Run, root: Path) -> None:
     readme = (root / README).read_text()
     for cells in rows:
         readme = with_row(readme, cells)
 
-    before, _, rest = readme.partition(ORIGIN)
-    _, end, after = rest.partition(" Writes go to")
-    if not end:
-        raise CompareError(f"{README} has no sentence that begins with {ORIGIN!r}; it was not changed")
+    before, found, rest = readme.partition(origin)
+    if not found:
+        raise CompareError(f"{README} has no line that begins with {origin!r}; it was not changed")
     hardware = machine.describe()
-    origin = f"{run.programs.tumen.version()}, with all nodes on {hardware['cores']} cores of {hardware['processor']}."
-    (root / README).write_text(f"{before}{ORIGIN}{origin}{end}{after}")
+    source = f"{run.programs.tumen.version()}, with all nodes on {hardware['cores']} cores of {hardware['processor']}."
+    after = rest.partition("\n")[2]
+    (root / README).write_text(f"{before}{origin}{source}\n{after}")
 
 
 def with_section(page: str, name: str, text: str) -> str:
