@@ -24,14 +24,14 @@ struct Lossy {
 
 #[derive(Default)]
 struct Probe {
-    /// Address of the buffer of the last cast.
-    cast_address: usize,
+    /// Capacity of the buffer of the last cast.
+    cast_capacity: usize,
 }
 
 #[tumen::child("probe")]
 impl Probe {
-    fn address(&mut self, bytes: Vec<u8>) -> usize {
-        bytes.as_ptr().addr()
+    fn capacity(&mut self, bytes: Vec<u8>) -> usize {
+        bytes.capacity()
     }
 
     async fn echo(&mut self, bytes: Vec<u8>) -> Vec<u8> {
@@ -40,11 +40,11 @@ impl Probe {
     }
 
     fn note(&mut self, bytes: Vec<u8>) {
-        self.cast_address = bytes.as_ptr().addr();
+        self.cast_capacity = bytes.capacity();
     }
 
     fn noted(&self) -> usize {
-        self.cast_address
+        self.cast_capacity
     }
 
     fn lossy(&mut self, value: Lossy) -> u8 {
@@ -62,21 +62,21 @@ impl Probe {
 
 #[derive(Default)]
 struct Desk {
-    cast_address: usize,
+    cast_capacity: usize,
 }
 
 #[tumen::worker("desk")]
 impl Desk {
-    fn address(&mut self, bytes: Vec<u8>) -> usize {
-        bytes.as_ptr().addr()
+    fn capacity(&mut self, bytes: Vec<u8>) -> usize {
+        bytes.capacity()
     }
 
     fn note(&mut self, bytes: Vec<u8>) {
-        self.cast_address = bytes.as_ptr().addr();
+        self.cast_capacity = bytes.capacity();
     }
 
     fn noted(&self) -> usize {
-        self.cast_address
+        self.cast_capacity
     }
 }
 
@@ -95,21 +95,19 @@ fn application(builder: Builder) -> Builder {
     builder.partitions(1).register::<Probe>().register::<Desk>()
 }
 
-/// Returns whether a call passes its buffer to the handler. The original is still allocated when a decoded copy is created.
+/// Returns whether a call passes its buffer to the handler. A decoded copy doesn't have the spare capacity of the original.
 async fn passes_buffer<F: Future<Output = Result<usize>>>(call: impl Fn(Vec<u8>) -> F) -> bool {
-    let bytes = vec![7; 1000];
-    let address = bytes.as_ptr().addr();
-    let call = call(bytes);
-    // If the message was encoded, the allocator could give its freed buffer to the decoder.
-    let _occupied = std::hint::black_box(vec![1_u8; 1000]);
-    call.await.unwrap() == address
+    let mut bytes = Vec::with_capacity(1777);
+    bytes.resize(1000, 7);
+    let capacity = bytes.capacity();
+    call(bytes).await.unwrap() == capacity
 }
 
 async fn is_local(probe: &ChildClient<Probe>) -> bool {
     // The first call after a change of the instance may still wait in the name's queue.
     probe.noted().await.unwrap();
     sleep(SECOND).await;
-    passes_buffer(|bytes| probe.address(bytes)).await
+    passes_buffer(|bytes| probe.capacity(bytes)).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,7 +143,7 @@ async fn a_reference_to_a_worker_follows_its_partition() {
         let to = cluster.node(primary);
         to.admin().move_primary_to(tumen::PartitionId::user(0), to.name()).await.unwrap();
         cluster.settle().await;
-        assert_eq!(passes_buffer(|bytes| desk.address(bytes)).await, primary == 0);
+        assert_eq!(passes_buffer(|bytes| desk.capacity(bytes)).await, primary == 0);
     }
 }
 
@@ -169,7 +167,7 @@ async fn casts_and_replies_pass_their_buffers() {
 
     let echoed = |bytes| {
         let call = probe.echo(bytes);
-        async { Ok(call.await?.as_ptr().addr()) }
+        async { Ok(call.await?.capacity()) }
     };
     assert!(passes_buffer(echoed).await);
 }
@@ -196,8 +194,8 @@ async fn the_size_limit_applies_to_plain_messages_and_replies() {
     let probe = probe.within(Duration::from_secs(60));
 
     // The struct and its field name take 8 bytes, and the tag and length of the value take 5.
-    probe.address(vec![200; LIMIT - 13]).await.unwrap();
-    assert_fails(probe.address(vec![200; LIMIT - 12]).await, "8388609 bytes exceed the limit");
+    probe.capacity(vec![200; LIMIT - 13]).await.unwrap();
+    assert_fails(probe.capacity(vec![200; LIMIT - 12]).await, "8388609 bytes exceed the limit");
     assert_fails(probe.cast().note(vec![200; LIMIT]), "exceed the limit");
 
     assert_eq!(probe.create(LIMIT - 5).await.unwrap().len(), LIMIT - 5);

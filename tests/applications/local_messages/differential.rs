@@ -352,7 +352,14 @@ fn plain_values_and_functions_change_nothing_that_a_program_can_observe() {
     for seed in tumen_harness::storm_seeds(1, 50).flat_map(|seed| [2 * seed, 2 * seed + 1]) {
         let plain = events_of(move || plain::run(seed, true));
         assert_same(seed, &plain, &events_of(move || wrapped::run(seed, true)));
-        assert_same(seed, &plain, &events_of(move || wrapped::run(seed, false)));
+
+        // The injector that turns functions off also changes the timing of the nodes' own actors, and so their traffic.
+        let without_traffic = |events: &[String]| {
+            Vec::from_iter(events.iter().filter(|event| !event.starts_with("sent by")).cloned())
+        };
+        let futures = events_of(move || wrapped::run(seed, false));
+        assert_same(seed, &without_traffic(&plain), &without_traffic(&futures));
+
         all.extend(plain);
     }
 
