@@ -141,7 +141,7 @@ impl Cuts {
                 cut.expires_at = now + KEPT_FOR;
             }
             (MessageSnapshotStep::Keep, Some(cut)) if cut.stage == Stage::Released => {
-                cut.expires_at = now + KEPT_FOR
+                cut.expires_at = now + KEPT_FOR;
             }
             // Only the release step confirms that the pause lasted long enough, so no page is sent before it (O9).
             (

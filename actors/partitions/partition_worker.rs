@@ -119,7 +119,7 @@ impl PartitionWorker {
                     handled = boxed_in_place(|| self.serve(state, batch)).await;
                 }
                 InstanceState::Pausing { .. } | InstanceState::Starting { .. } | InstanceState::Ended => {
-                    self.hold(state, batch)
+                    self.hold(state, batch);
                 }
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,

@@ -274,7 +274,7 @@ impl Sessions {
             LogEntry::OpenSession { nonce } => self.open(SessionId(position), *nonce),
             LogEntry::Expire(expiry) => self.expire(expiry),
             LogEntry::Step { identity, .. } => {
-                self.record_result(position, identity, RecordedResult::InDoubt)
+                self.record_result(position, identity, RecordedResult::InDoubt);
             }
             LogEntry::Completed { identity, reply, .. } => {
                 self.record_result(

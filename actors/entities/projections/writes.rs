@@ -313,7 +313,7 @@ pub(crate) fn restore_cursor(
 ) -> bool {
     let mut found = None;
     collections::decode_items(change, |collection, row| {
-        found = (collection == MessageLocation::INBOX).then_some(row)
+        found = (collection == MessageLocation::INBOX).then_some(row);
     });
     let message = found.as_ref().and_then(|row| DurableMessage::decode(row.value()));
     let Some(message) = message.filter(|it| is_projection(it.name) && !it.from.is_empty()) else {

@@ -691,7 +691,7 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
             DistributedSupervisorMsg::ChildStarted(actor) => self.handle_started(&myself, state, actor),
             DistributedSupervisorMsg::ChildExited(actor, exit) => {
-                self.handle_exited(&myself, state, actor, exit)
+                self.handle_exited(&myself, state, actor, exit);
             }
             DistributedSupervisorMsg::StartFailed(instance, reason) => {
                 self.handle_start_failed(&myself, state, instance, reason);

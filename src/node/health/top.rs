@@ -179,7 +179,7 @@ impl Tops {
             // An unusually slow sample can stand for more time than has passed.
             View::Placed | View::Entities => entry.busy = entry.busy.min(1.0),
             View::Methods => {
-                entry.name = self.cluster.runtime().lease_guard().actor_tracker().method_name(method)
+                entry.name = self.cluster.runtime().lease_guard().actor_tracker().method_name(method);
             }
             View::Keys => {
                 let key =

@@ -176,7 +176,7 @@ impl Forest {
         self.review_note(name);
         match self.entries.get_mut(name) {
             Some(entry) if entry.stage != ClaimStage::Gone && stage != ClaimStage::Gone => {
-                entry.stage = stage
+                entry.stage = stage;
             }
             Some(entry) => {
                 let entry = ForestEntry { stage, ..entry.clone() };
