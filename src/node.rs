@@ -55,6 +55,7 @@ pub(crate) use backup::worker_state::Backups;
 pub(crate) use children::name_client::KnownChild;
 pub(crate) use deploys::changed_methods::call_instead;
 pub(crate) use deploys::readiness::Probe;
+pub(crate) use hand_written::casts::cast_by_route;
 pub(crate) use handle::HttpRouters;
 pub use handle::Node;
 pub(crate) use health::events::NotStored;

@@ -479,7 +479,7 @@ impl Delivery {
         true
     }
 
-    #[inline]
+    #[inline(always)]
     fn set_cast(&mut self, RunCast { message, key, body, plain }: RunCast) {
         self.message = message;
         self.plain = plain;

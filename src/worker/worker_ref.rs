@@ -18,7 +18,7 @@ use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::methods::message::Within;
-use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_local, read_reply};
+use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, cast_by_route, read_local, read_reply};
 use crate::streams::opening::ReadsStreams;
 
 /// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. You can call
@@ -205,7 +205,10 @@ impl<M: Message, W: Handle<M>> Deliver<M> for &WorkerRef<W> {
         }
 
         match cast_address(self)? {
-            Address::Key(key) => self.node.cast(key, message),
+            Address::Key(key) => match self.node.runtime().router().remote_partition(&self.route) {
+                Some(partition) => cast_by_route(&self.node, partition, key, &message),
+                None => self.node.cast(key, message),
+            },
             Address::Partition(partition) => self.node.cast_partition(*partition, message),
         }
     }
@@ -231,7 +234,8 @@ impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
 /// Returns the reference's key and its partition, if a plain worker serves it on this node.
 #[inline]
 fn local_partition<W: Worker, M: Message>(worker: &WorkerRef<W>) -> Option<(&[u8], PartitionId)> {
-    let key = worker.address.key()?;
+    // The routing table would place an empty key, which the general way rejects.
+    let key = worker.address.key().filter(|key| !key.is_empty())?;
     let partition = worker.node.runtime().router().local_partition(&worker.route, key, W::KIND)?;
     worker.node.message_sender().sends_locally::<M>(&worker.options).then_some((key, partition))
 }

@@ -201,3 +201,16 @@ async fn the_size_limit_applies_to_plain_messages_and_replies() {
     assert_eq!(probe.create(LIMIT - 5).await.unwrap().len(), LIMIT - 5);
     assert_fails(probe.create(LIMIT - 4).await.map(drop), "8388609 bytes exceed the limit");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_invalid_key_is_rejected_on_each_node() {
+    let cluster = TestCluster::new(2).seed(7).start(application).await;
+    for (number, len) in [(0, 0), (1, 0), (0, 100_000), (1, 100_000)] {
+        let desk = cluster.node(number).worker::<Desk>("k".repeat(len));
+        // The second message finds whatever route the first one has left.
+        for _ in 0..2 {
+            assert!(matches!(desk.cast().note(Vec::new()), Err(Error::Key { .. })));
+            assert!(matches!(desk.noted().await, Err(Error::Key { .. })));
+        }
+    }
+}

@@ -201,7 +201,20 @@ impl PartitionWorker {
                 Some(function) => {
                     self.call_casts(worker, slot, run, function, steps.shared_len_max(), &mut count)
                 }
-                None => run_cast(turn, worker, run.take_cast()).await,
+                // An `async fn` for this arm would copy the handler's future once more for each cast.
+                None => {
+                    let CastInput { encoded, plain, key } = run.take_cast();
+                    let gate = turn.gate_without_caller(key.as_ref().map(|key| &key[..]));
+                    let has_key = key.is_some();
+                    if has_key {
+                        worker.set_key(key.map(|key| *key));
+                    }
+                    let handled = turn.run_cast(worker, encoded, plain, gate, || ()).await;
+                    if has_key {
+                        worker.set_key(None);
+                    }
+                    handled
+                }
             };
             context.counters.record_answered_in_run(count - 1);
 
@@ -391,25 +404,6 @@ impl PartitionWorker {
 
         context.failure.take().map_or(Ok(()), Err)
     }
-}
-
-/// Runs a cast of a run whose handler may wait.
-async fn run_cast(
-    turn: Turn<'_>,
-    worker: &mut Box<dyn RunningWorker>,
-    CastInput { encoded, plain, key }: CastInput<'_>,
-) -> Result<Option<Box<CallError>>, Interrupted> {
-    let gate = turn.gate_without_caller(key.as_ref().map(|key| &key[..]));
-    let has_key = key.is_some();
-    if has_key {
-        worker.set_key(key.map(|key| *key));
-    }
-
-    let handled = turn.run_cast(worker, encoded, plain, gate, || ()).await;
-    if has_key {
-        worker.set_key(None);
-    }
-    handled
 }
 
 impl Handlers for Box<dyn RunningWorker> {

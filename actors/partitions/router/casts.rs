@@ -158,7 +158,7 @@ impl Casts {
 
     /// Adds a cast. Returns the number of casts that the queue has accepted since it was created, or `None` if there is
     /// no capacity.
-    #[inline]
+    #[inline(always)]
     fn accept(&self, id: LineId, cast: QueuedCast) -> Option<u64> {
         let mut lines = self.lines.lock();
         let line = lines.entry(id).or_default();

@@ -23,8 +23,10 @@ use crate::calls::worker::DuplicateHandling;
 use crate::trace::Outcome;
 use crate::transport::Deadline;
 
-/// Stands for the partition in a route whose worker is replicated, or runs on another node.
-const NOT_LOCAL: u32 = u32::MAX;
+/// Is added to the partition's index in a route whose plain worker runs on another node.
+const REMOTE: u32 = 1 << 31;
+/// Stands for the index in a route whose worker is replicated.
+const NOT_PLAIN: u32 = u32::MAX;
 
 /// The part of a reference that remembers where its key is served.
 ///
@@ -47,7 +49,7 @@ pub struct LocalWorkerCall<'a> {
 }
 
 impl WorkerRoute {
-    /// Returns the partition's index or [`NOT_LOCAL`], unless the routing table has changed since the lookup.
+    /// Returns the lower half, unless the routing table has changed since the lookup.
     #[inline]
     fn index_at(&self, table_changes: u32) -> Option<u32> {
         let known = self.0.load(Ordering::Relaxed);
@@ -74,20 +76,27 @@ impl Router {
                 index
             }
         };
-        (index != NOT_LOCAL).then(|| PartitionId::user(index))
+        (index < REMOTE).then(|| PartitionId::user(index))
     }
 
-    /// Returns the index of the key's partition, or [`NOT_LOCAL`]. `None`: the result may change before the routing table does.
+    /// Returns the partition of a plain worker on another node, if [`Self::local_partition`] has left it in `route`.
+    #[inline]
+    pub fn remote_partition(&self, route: &WorkerRoute) -> Option<PartitionId> {
+        let index = route.index_at(self.shared.table_changes.load(Ordering::Acquire))?;
+        (REMOTE..NOT_PLAIN).contains(&index).then(|| PartitionId::user(index - REMOTE))
+    }
+
+    /// Returns the lower half of a route. `None`: the result may change before the routing table does.
     fn find_local_partition(&self, key: &[u8], kind: &str) -> Option<u32> {
         let kinds = &self.shared.kinds.users;
         if !kinds.iter().any(|it| !it.is_replicated() && it.name.as_str() == kind) {
-            return Some(NOT_LOCAL);
+            return Some(NOT_PLAIN);
         }
 
         let table = self.shared.routing_table.load();
         let found = table.locate(key).ok()?;
         if *found.primary != self.shared.me {
-            return Some(NOT_LOCAL);
+            return Some(REMOTE + found.partition.index);
         }
         // Once the slot of the table's fence is open, the partition never has an older one again.
         self.open_slot(table.fence_of(found.partition).ok()?)?;
@@ -113,7 +122,7 @@ impl Router {
 
         // A call may be polled long after its lookup, and another table may have other partitions.
         let table_changes = shared.table_changes.load(Ordering::Acquire);
-        let partition = PartitionId::user(route.index_at(table_changes).filter(|index| *index != NOT_LOCAL)?);
+        let partition = PartitionId::user(route.index_at(table_changes).filter(|index| *index < REMOTE)?);
         let slot = shared.worker_table.slot(partition).filter(|slot| slot.is_open())?;
         let worker = slot.workers().get(kind)?;
         if shared.casts.has_queued(partition, kind) || !shared.lease_guard.admits_messages() {

@@ -76,9 +76,18 @@ impl Node {
     }
 }
 
-/// All steps are inlined here, because each copy of a cast between them would stall the processor.
 fn cast_by_key(node: &Node, key: &[u8], message: &dyn AnyMessage) -> Result<()> {
-    let partition = node.partition_client().partition_of(key)?;
+    cast_by_route(node, node.partition_client().partition_of(key)?, key, message)
+}
+
+/// Sends a cast for a valid key whose partition is known. All steps are inlined here, because each copy of a cast between
+/// them would stall the processor.
+pub(crate) fn cast_by_route(
+    node: &Node,
+    partition: PartitionId,
+    key: &[u8],
+    message: &dyn AnyMessage,
+) -> Result<()> {
     offer(node, prepare(node, partition, key, message)?)
 }
 

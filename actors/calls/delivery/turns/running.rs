@@ -185,9 +185,10 @@ impl Turn<'_> {
         before_wait: impl FnMut(),
     ) -> Result<Option<Box<CallError>>, Interrupted> {
         let content = self.content_of(&encoded, plain.as_deref_mut());
-        let input = Input::new(encoded, plain);
         let failure = {
-            let handler = pin!(async { failure_of(handlers.begin_cast(self.method, input).await) });
+            let handler = pin!(async {
+                failure_of(handlers.begin_cast(self.method, Input::new(encoded, plain)).await)
+            });
             let mut run =
                 self.supervised.run(HandlerKind::Message(self.method), handler).content(content).behind(gate);
             announcing_wait(&mut run, before_wait).await?

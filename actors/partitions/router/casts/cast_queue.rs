@@ -69,7 +69,7 @@ struct LastEnd {
 
 impl CastQueue {
     /// Adds a cast. Returns the number of casts that the queue has accepted since it was created.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, queued: QueuedCast) -> u64 {
         self.bytes += queued.size;
         self.accepted += 1;
