@@ -185,7 +185,7 @@ impl CallOutcomes {
         Some(self.begin_at(self.find(key, key)?, deadline))
     }
 
-    #[inline]
+    #[inline(always)]
     fn begin_at(&self, place: usize, deadline: Deadline) -> CountedCall<'_> {
         let entry = CallEntry {
             round: self.round.load(Relaxed),
@@ -291,7 +291,7 @@ impl Counters {
 
 impl CountedCall<'_> {
     /// Records that the call has completed. [`is_fault`] decides whether an error counts as a failure.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end(self, has_failed: bool) {
         if has_failed {
             self.counter().fetch_sub(1, Relaxed);

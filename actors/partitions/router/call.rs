@@ -124,7 +124,7 @@ struct RunningCall<'a> {
 impl Future for RunningCall<'_> {
     type Output = Reply;
 
-    #[inline]
+    #[inline(always)]
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
         let this = self.get_mut();
         let reply = ready!(this.router.poll_call(this.call, this.deadline, &mut this.progress, cx));

@@ -11,7 +11,7 @@ use crate::transport::Deadline;
 
 impl Router {
     /// Begins to count a call of the application to a worker or an entity on this node.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn count(
         &self,
         node: Option<&NodeName>,

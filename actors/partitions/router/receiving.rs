@@ -153,6 +153,7 @@ impl Router {
     }
 
     /// Index of the kind on this node that handles messages of this type.
+    #[inline]
     pub(super) fn kind_for(&self, group: GroupId, message: MessageId) -> Result<usize, CallError> {
         self.shared.kinds.of(group).index_for(message).ok_or_else(|| {
             RejectReason::NoWorker(message).error(format!("{NO_WORKER} messages of type {message}"))

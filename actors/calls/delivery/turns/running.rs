@@ -257,12 +257,15 @@ fn announcing_wait<F: Future + Unpin>(
     mut before_wait: impl FnMut(),
 ) -> impl Future<Output = F::Output> {
     let mut has_waited = false;
-    poll_fn(move |cx| {
-        let polled = future.poll_unpin(cx);
-        if polled.is_pending() && !has_waited {
-            has_waited = true;
-            before_wait();
-        }
-        polled
-    })
+    poll_fn(
+        #[inline(always)]
+        move |cx| {
+            let polled = future.poll_unpin(cx);
+            if polled.is_pending() && !has_waited {
+                has_waited = true;
+                before_wait();
+            }
+            polled
+        },
+    )
 }
