@@ -50,7 +50,7 @@ impl Method {
                         copy: |message| {
                             #private::MethodMessage::new(#parameters { #(#members: #probes::copy(&message.0.#members)),* })
                         },
-                        reply_len: #private::PlainProbe::<<Self as #private::Method<#parameters>>::Reply>::reply_len,
+                        prepare_reply: #private::PlainProbe::<<Self as #private::Method<#parameters>>::Reply>::prepare_reply,
                         may_reject: #keeps_replies || #returns::MAY_FAIL,
                     })
                 } else {

@@ -22,8 +22,8 @@ pub struct PlainMethod<M, R> {
     pub prepare: fn(&mut M) -> usize,
     /// Copies the message.
     pub copy: fn(&M) -> M,
-    /// Returns the encoded length of a reply, or `None` if its type isn't plain.
-    pub reply_len: fn(&R) -> Option<usize>,
+    /// The same as `prepare` for a reply. Returns `None` if its type isn't plain.
+    pub prepare_reply: fn(&mut R) -> Option<usize>,
     /// True if the method returns a `Result` or has a context, and so may reject its message.
     pub may_reject: bool,
 }
@@ -50,10 +50,10 @@ impl<T: Plain> PlainProbe<T> {
         value.clone()
     }
 
-    /// See [`PlainMethod::reply_len`].
+    /// See [`PlainMethod::prepare_reply`].
     #[inline]
-    pub fn reply_len(value: &T) -> Option<usize> {
-        Some(value.encoded_len())
+    pub fn prepare_reply(value: &mut T) -> Option<usize> {
+        Some(Self::prepare(value))
     }
 }
 
@@ -74,7 +74,7 @@ pub trait NotPlain<T> {
 
     /// Such a reply is encoded.
     #[inline]
-    fn reply_len(_: &T) -> Option<usize> {
+    fn prepare_reply(_: &mut T) -> Option<usize> {
         None
     }
 }
@@ -157,10 +157,10 @@ pub(crate) fn take_reply<R: 'static>(plain: &mut PlainBody) -> Option<R> {
 impl<M: Message> ReplyWay<'_, M> {
     /// Leaves a plain reply in the message's box, and encodes any other.
     #[inline]
-    pub(crate) fn send(self, value: M::Reply) -> Reply {
+    pub(crate) fn send(self, mut value: M::Reply) -> Reply {
         if let Some(method) = M::PLAIN_METHOD
             && let Some(place) = self.place
-            && (method.reply_len)(&value).is_some_and(|len| len <= BODY_LEN_MAX)
+            && (method.prepare_reply)(&mut value).is_some_and(|len| len <= BODY_LEN_MAX)
         {
             *place = Some(value);
             return Ok(Bytes::new());

@@ -58,6 +58,10 @@ impl Probe {
     fn create(&mut self, len: usize) -> Bytes {
         vec![0; len].into()
     }
+
+    fn reserve(&mut self, capacity: usize) -> Vec<u8> {
+        Vec::with_capacity(capacity)
+    }
 }
 
 #[derive(Default)]
@@ -213,4 +217,13 @@ async fn an_invalid_key_is_rejected_on_each_node() {
             assert!(matches!(desk.noted().await, Err(Error::Key { .. })));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_message_or_reply_keeps_no_large_buffer() {
+    let cluster = TestCluster::new(1).seed(8).start(application).await;
+    let probe = cluster.node(0).spawn_child::<Probe>("probe", ()).await.unwrap();
+    assert!(is_local(&probe).await);
+    assert!(probe.capacity(Vec::with_capacity(1 << 20)).await.unwrap() < 4096);
+    assert!(probe.reserve(1 << 20).await.unwrap().capacity() < 4096);
 }
