@@ -41,8 +41,8 @@ struct Callers {
     inboxes: Vec<Replies>,
     /// The callers that wait on a channel.
     wakers: Slab<Waker>,
-    /// Number of times that the timer has expired.
-    round: u64,
+    /// Number of times that the timer has expired. It wraps around.
+    round: u32,
     is_set: bool,
 }
 
@@ -52,7 +52,7 @@ struct WakeCallers {
     stripe: usize,
 }
 
-/// The outcome of one attempt of a call to this node.
+/// The outcome of one attempt of a call to this node. It is part of the future of every call, so its fields are narrow.
 pub(crate) struct LocalReply {
     source: Source,
     timer: Timer,
@@ -73,8 +73,8 @@ enum Timer {
     OfInbox,
     /// The caller's waker is in the shared timer. If the call is dropped, the waker stays until the end of the round.
     Shared {
-        round: u64,
-        key: usize,
+        round: u32,
+        key: u32,
         stripe: u8,
     },
     /// Boxed, because a timer is large and would enlarge the future of every call.
@@ -97,16 +97,16 @@ impl SharedTimer {
     fn add_waker(&self, waker: &Waker) -> Timer {
         let stripe = own_stripe();
         let mut callers = self.callers.get(stripe).lock();
-        let key = callers.wakers.insert(waker.clone());
+        let key = callers.wakers.insert(waker.clone()) as u32;
         let round = callers.round;
         self.start(callers, stripe);
         Timer::Shared { round, key, stripe: stripe as u8 }
     }
 
-    fn remove_waker(&self, round: u64, key: usize, stripe: u8) {
+    fn remove_waker(&self, round: u32, key: u32, stripe: u8) {
         let mut callers = self.callers.get(stripe.into()).lock();
         if callers.round == round {
-            callers.wakers.try_remove(key);
+            callers.wakers.try_remove(key as usize);
         }
     }
 
@@ -129,7 +129,7 @@ impl SharedTimer {
 impl Drop for WakeCallers {
     fn drop(&mut self) {
         let mut callers = self.callers.get(self.stripe).lock();
-        callers.round += 1;
+        callers.round = callers.round.wrapping_add(1);
         callers.is_set = false;
         let inboxes = std::mem::take(&mut callers.inboxes);
         let wakers = std::mem::take(&mut callers.wakers);

@@ -48,8 +48,8 @@ pub(crate) struct ReplySender {
 /// The caller's side of a slot. Dropping it abandons the call.
 pub(crate) struct ReplyReceiver {
     replies: Replies,
-    /// `None` once the caller has taken the reply.
-    slot: Option<usize>,
+    /// `None` once the caller has taken the reply. A `usize` would enlarge the future of every call.
+    slot: Option<u32>,
 }
 
 impl ReplySlots {
@@ -140,7 +140,7 @@ impl ReplySender {
 impl ReplyReceiver {
     #[inline]
     pub(super) const fn new(replies: Replies, slot: usize) -> Self {
-        Self { replies, slot: Some(slot) }
+        Self { replies, slot: Some(slot as u32) }
     }
 
     /// Takes the outcome if it has arrived.
@@ -153,7 +153,7 @@ impl ReplyReceiver {
         waker: &Waker,
         start_timer: Option<impl FnOnce(Replies)>,
     ) -> Poll<LocalOutcome> {
-        let slot = self.slot.expect("a reply is not polled after it has arrived");
+        let slot = self.slot.expect("a reply is not polled after it has arrived") as usize;
         let mut state = self.replies.0.lock();
         let Slot::Waiting { caller, .. } = &mut state.replies.slots[slot] else {
             self.slot = None;
@@ -193,7 +193,7 @@ impl Drop for ReplyReceiver {
     #[inline]
     fn drop(&mut self) {
         if let Some(slot) = self.slot {
-            self.abandon(slot);
+            self.abandon(slot as usize);
         }
     }
 }
