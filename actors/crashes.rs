@@ -42,7 +42,8 @@ struct CrashRecords {
     findings: Mutex<Findings>,
     /// Follows from `findings`, and is replaced under their lock.
     verdicts: ArcSwap<Verdicts>,
-    /// A simulated node has none.
+    /// The file and the clock with which this node records its running handlers. Unset on a simulated node, and on a
+    /// node that can't open such a file.
     process: OnceLock<Process>,
 }
 

@@ -157,7 +157,8 @@ impl Usage {
         totals.into_sorted()
     }
 
-    /// The share of the application's threads, or of the process's CPUs, that was in use in the last seconds.
+    /// How busy the node was in the last seconds, from 0 to 1. Each reading is the higher of two shares: that of the
+    /// application's threads, and that of the CPUs which the process may use.
     pub fn threads_busy(&self) -> f64 {
         f64::from_bits(self.threads_busy.load(Ordering::Relaxed))
     }

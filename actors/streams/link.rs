@@ -1,5 +1,5 @@
 //! Carries the frames of all streams from one node to another, with only one request in flight. So any number of
-//! streams leaves the data lane free for calls. Each frame may arrive twice.
+//! streams leaves the data lane free for calls. A frame may arrive more than once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

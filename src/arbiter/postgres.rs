@@ -1,4 +1,4 @@
-//! The record as a row of the table `tumen_arbiter`, and the copy of the children as further ones.
+//! The Postgres arbiter. Its record is one row of the table `tumen_arbiter`, and the copy of the children takes further rows.
 //!
 //! ```text
 //!  BEGIN ─ bind the values to settings of the transaction ─ the statement, which reads them, and COMMIT

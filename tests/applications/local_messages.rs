@@ -227,3 +227,22 @@ async fn a_short_message_or_reply_keeps_no_large_buffer() {
     assert!(probe.capacity(Vec::with_capacity(1 << 20)).await.unwrap() < 4096);
     assert!(probe.reserve(1 << 20).await.unwrap().capacity() < 4096);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_stopped_accepts_no_cast() {
+    let cluster = TestCluster::new(3).seed(9).start(application).await;
+    let node = cluster.node(2);
+    let mut probes = Vec::new();
+    for host in [0, 2] {
+        let name = format!("probe-{host}");
+        let probe = node.spawn_child::<Probe>(name.as_str(), ()).await.unwrap();
+        node.admin().move_child_to(name.as_str(), cluster.node(host).name()).await.unwrap();
+        probe.noted().await.unwrap();
+        probes.push(probe);
+    }
+
+    cluster.stop(2).await;
+    for probe in probes {
+        assert!(matches!(probe.cast().note(Vec::new()), Err(Error::Stopped)));
+    }
+}

@@ -18,7 +18,8 @@ impl EntityScope {
             origin.and_then(|origin| Some(origin.next_reminder(subject()?, self.reminders.get(name)?)));
         let row = match item {
             Some(item) => Row::put(name.as_bytes(), &[&item]),
-            // The reminder that this one replaces may have had an origin.
+            // This reminder has no origin to derive ids from. Delete any origin that is stored under its name, or its
+            // handler would repeat the ids of the reminder that it replaces.
             None if self.outgoing.origins.is_some() || self.outgoing.produced.is_some() => {
                 Row::deletion(name.as_bytes())
             }

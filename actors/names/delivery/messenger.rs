@@ -373,6 +373,10 @@ impl Messenger {
         options: CallOptions,
     ) -> Result<(), NameFailure> {
         check_len(&body)?;
+        if self.has_stopped() {
+            return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()).into());
+        }
+
         let deadline = Deadline::after(options.within).instant();
         let route = self.route(to);
         let receiver = match &route {

@@ -100,7 +100,8 @@ impl ClusterView {
         self.announced_voters.send_replace((Term::ZERO, BTreeSet::new()));
     }
 
-    /// Records the voters that the leader of this term announced. Returns true if this changes them.
+    /// Records the voters that the leader of `term` announced, unless a later term's are known. Returns true if the
+    /// recorded term or voters have changed.
     pub(crate) fn learn_voters(&self, term: Term, nodes: BTreeSet<NodeName>) -> bool {
         self.announced_voters.send_if_modified(|known| {
             let is_newer = term >= known.0 && *known != (term, nodes.clone());

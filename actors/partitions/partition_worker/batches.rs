@@ -78,7 +78,7 @@ impl PartitionWorker {
         handled
     }
 
-    /// Handles the messages of one read from the connection, for a worker without a log.
+    /// Handles one batch from the inbox of a worker without a log.
     async fn handle_batch(
         &self,
         worker: &mut Box<dyn RunningWorker>,
@@ -327,7 +327,7 @@ impl PartitionWorker {
         }
     }
 
-    /// Handles the messages of one read from the connection, for a replicated worker. An error terminates the instance,
+    /// Handles one batch from the inbox of a replicated worker. An error terminates the instance,
     /// which then restarts from the state in the log.
     ///
     /// A batch's entries are normally sent to the replicas together. If a handler has to wait, the entries before it

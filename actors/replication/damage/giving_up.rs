@@ -1,7 +1,7 @@
 //! Lets an operator discard the rows that no replica can read.
 //!
 //! ```text
-//!  the most advanced damaged replica ─▶ fetches all that others have ─▶ all replicas are set aside ─▶ takes its gaps for empty
+//!  the most advanced damaged replica ─▶ fetches all that others have ─▶ all replicas are set aside ─▶ treats its unreadable ranges as empty
 //! ```
 //!
 //! The other replicas then fill their gaps from the deciding replica, so no log entry is needed, and the partition

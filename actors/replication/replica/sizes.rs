@@ -1,4 +1,4 @@
-//! The sizes of one replica, and trimming its log to free space.
+//! The table and the sizes of one replica, and trimming its log to free space.
 
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::time::MonotonicTime;

@@ -1,4 +1,12 @@
-//! Takes and reads a [consistent snapshot](tumen_core::backup): all data of the cluster at one moment.
+//! Takes and reads a [consistent snapshot](tumen_core::backup), called a *cut* in the code: all data of the cluster
+//! at one moment. This node sends each [`Step`] to every *place*, which is a partition or a name directory:
+//!
+//! 1. `Hold` pauses commits. While all places are paused, this node reads the configuration.
+//! 2. `Release` resumes commits, and each primary begins to copy its state.
+//! 3. `Collect` asks each partition up to which number it has accepted each sender's messages.
+//! 4. `Complete` passes these numbers to the senders, and the configuration to the directories.
+//!
+//! The backup then reads the copies in pages, until it ends the cut or the copies expire.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,11 +37,11 @@ use crate::node::workers::partition_client::{PartitionClient, is_transient};
 
 /// Number of partitions that are asked concurrently. Writes wait until all were asked twice.
 const CONCURRENCY: usize = 4096;
-/// For each attempt, the fraction of the calls' deadline for which writes may wait. The first is short, because only a
-/// node that has failed makes them wait that long. The last allows for slow links.
-const HELD_PARTS: [u32; 4] = [10, 5, 2, 2];
+/// In each attempt, writes may wait for the calls' deadline divided by this number. The first wait is short, because
+/// only a node that has failed makes them wait that long. The last allows for slow links.
+const HOLD_DIVISORS: [u32; 4] = [10, 5, 2, 2];
 
-/// The part of a node that takes cuts.
+/// Takes, reads and frees consistent snapshots.
 pub(crate) struct Cuts {
     partitions: PartitionClient,
     restores: Restores,
@@ -46,7 +54,7 @@ impl Cuts {
         Self { restores: Restores::new(partitions.clone()), partitions, has_kinds }
     }
 
-    /// Returns whether all members can take part in one.
+    /// Returns whether all members can take part in a consistent snapshot.
     pub(crate) fn are_possible(&self) -> bool {
         self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::Cuts))
     }
@@ -62,7 +70,7 @@ impl Cuts {
 
     /// Takes a consistent snapshot of these partitions and directories, and returns its id.
     pub(crate) async fn take(&self, places: &[PartitionId]) -> Result<u64> {
-        let mut attempts = HELD_PARTS.into_iter().peekable();
+        let mut attempts = HOLD_DIVISORS.into_iter().peekable();
         loop {
             // This waits for partitions without a primary, while no write is held up yet.
             let version = self.partitions.runtime().configuration().version();
