@@ -26,7 +26,7 @@ fn bury_and_retry(mut office: Office) {
     assert!(dead[0]["error"].as_str().unwrap().contains("crashed the process"), "{dead:?}");
     let logs = office.logs();
     assert!(logs.contains("overflowed its stack"));
-    assert!(logs.lines().any(|it| it.contains("ended in the application's code")
+    assert!(logs.lines().any(|it| it.contains("crashed in the application's code")
         && it.contains("ann")
         && it.contains("work")));
 

@@ -197,7 +197,7 @@ fn a_backup_of_a_later_program_is_rejected_before_anything_is_deleted() {
     cluster.refuse(&["restore", &backup, "--replace", "--dry-run"], "cannot read the entity \"account/ann\"");
     cluster.refuse(&["restore", &backup, "--replace", "--yes"], "--unreadable");
     let printed = cluster.run(&["restore", &backup, "--replace", "--dry-run", "--unreadable"]);
-    assert_has(&printed, "the program lacks the entity coupon");
+    assert_has(&printed, "the program doesn't have the entity coupon");
     assert_eq!(cluster.ask("show ann"), "1 with 0 lines");
     cluster.run(&["restore", &backup, "--replace", "--yes", "--unreadable"]);
 }
