@@ -1,6 +1,7 @@
 //! Pods with an arbiter continue after any loss, and never run a singleton twice.
 
 mod application;
+mod casts;
 mod copies;
 mod keeping;
 mod succession;

@@ -19,6 +19,7 @@ pub(crate) mod dropped;
 mod frames;
 mod links;
 mod local_child;
+mod missing_names;
 mod queue_task;
 mod sets;
 
@@ -31,7 +32,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::MonotonicTime;
-use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::WITH_HEADER;
 use tumen_core::cluster::feature::Feature;
@@ -72,7 +72,7 @@ use crate::names::registry::local_actors::{LocalActors, MailboxPermit};
 use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::names::registry::table::NameTable;
 use crate::opaque::Opaque;
-use crate::overload::queue_budget::{QueueLoad, QueueStep};
+use crate::overload::queue_budget::QueueStep;
 use crate::partitions::Router;
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
@@ -83,9 +83,6 @@ use crate::watch;
 const REPLY_GRACE: Duration = Duration::from_millis(20);
 /// A message that the receiver reports as expired is retried only if at least this much time is left.
 const RETRY_NEEDS: Duration = Duration::from_millis(50);
-/// Delays between checks of whether a name that is missing from the table may still be claimed again. The name's return
-/// interrupts the delay.
-const RECLAIM_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which a stopping node checks for casts that have not reached their mailboxes.
 const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 
@@ -135,8 +132,6 @@ struct MessengerParts {
     call_ids: CallIds,
     outcomes: Arc<CallOutcomes>,
     queue_usage: Arc<QueueUsage>,
-    /// Accounts for the casts whose names are missing, but may be about to be claimed again.
-    without_queue: Arc<QueueLoad>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
     /// Runtime for the tasks of queues. The result of a message may arrive on a thread without a runtime.
@@ -175,7 +170,6 @@ impl Messenger {
             clock,
             sets: Sets::default(),
             queue_usage: Arc::default(),
-            without_queue: Arc::default(),
             wakeups: watch::Sender::new(false),
             runtime: tokio::runtime::Handle::current(),
         };
@@ -351,7 +345,7 @@ impl Messenger {
                 self.enqueue(&queue, Some(in_flight), item.with_retry(retry));
             }
             Waiting::InQueue(queue) => self.enqueue(&queue, None, item),
-            Waiting::ForName => self.resend(name, vec![item]).await,
+            Waiting::ForName => self.enqueue_for_missing(name, item),
         }
 
         let result = self.shared.supervision.urging(&self.shared.table, &child, result);
@@ -393,12 +387,7 @@ impl Messenger {
         if route.is_some() {
             self.dispatch(to.name, route, item);
         } else {
-            if !item
-                .charge(&self.shared.without_queue, self.shared.lease_guard.actor_tracker().queue_budget())
-            {
-                return Err(NameFailure::QueueFull(to.name.clone()));
-            }
-            self.spawn_resend(to.name, vec![item]);
+            self.enqueue_for_missing(to.name, item);
         }
         receipt.accept(message)
     }
@@ -725,64 +714,10 @@ impl Messenger {
                     _ => item.refuse(name, EnqueueError::Overtaken, None),
                 }
             }
-            EnqueueResult::Refused(item, EnqueueError::Closed, close_reason) => {
-                self.end_messages(name, vec![*item], close_reason);
+            EnqueueResult::Refused(item, EnqueueError::Closed, Some(CloseReason::Unused)) => {
+                self.enqueue_for_missing(name, *item);
             }
             EnqueueResult::Refused(item, reason, close_reason) => item.refuse(name, reason, close_reason),
-        }
-    }
-
-    /// Fails the messages of a closed queue. If this node has left its cluster, the messages instead wait, in order,
-    /// for the same name in the next cluster.
-    fn end_messages(&self, name: &Name, items: Vec<NameMessage>, close_reason: Option<CloseReason>) {
-        if close_reason != Some(CloseReason::LeftCluster) {
-            return items.into_iter().for_each(|item| item.refuse(name, EnqueueError::Closed, close_reason));
-        }
-        self.spawn_resend(name, items);
-    }
-
-    fn spawn_resend(&self, name: &Name, items: Vec<NameMessage>) {
-        let messenger = self.clone();
-        let name = name.clone();
-        task::spawn_on(&self.shared.runtime, async move { messenger.resend(&name, items).await });
-    }
-
-    /// Sends these messages one after the other, once the name's holder in the present cluster is known.
-    async fn resend(&self, name: &Name, items: Vec<NameMessage>) {
-        let begun = Instant::now();
-        for item in items {
-            let deadline = if item.is_cast() { begun + item.within } else { item.deadline };
-            tokio::select! {
-                biased;
-                () = self.wait_until_reclaimed(name, deadline) => {}
-                () = self.wait_until_stopped() => {
-                    item.refuse(name, EnqueueError::Closed, Some(CloseReason::NodeStops));
-                    continue;
-                }
-            }
-            if !item.is_cast() && Instant::now() >= deadline {
-                item.reply_timeout();
-            } else {
-                self.dispatch(name, self.route(name.into()), item);
-            }
-        }
-    }
-
-    /// Returns whether a name that is missing from the table may be about to be claimed again.
-    fn may_return(&self, name: &Name) -> bool {
-        self.shared.reclaims.is_pending(name) || self.shared.table.awaits_copy()
-    }
-
-    /// Waits until a name that is being claimed is known in the table, or until the deadline.
-    async fn wait_until_reclaimed(&self, name: &Name, deadline: Instant) {
-        let mut watch = self.shared.table.watch(name);
-        let mut pause = RECLAIM_PAUSES.first;
-        while self.may_return(name)
-            && self.shared.table.send_target(name).is_none()
-            && Instant::now() < deadline
-        {
-            drop(tokio::time::timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
-            pause = RECLAIM_PAUSES.next(pause);
         }
     }
 

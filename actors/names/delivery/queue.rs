@@ -4,7 +4,7 @@
 //! ```text
 //!  call, cast ─ there is a holder, nothing waits ─▶ sent immediately
 //!     └─ otherwise ─▶ NameQueue ─ one task for each name, while messages wait ─▶ the next instance
-//!                        └─ full · too late · overtaken · the name is free · this node leaves ─▶ error
+//!                        └─ full · too late · overtaken · the name is free · this node stops ─▶ error
 //! ```
 
 mod route;
@@ -41,8 +41,8 @@ pub(crate) enum CloseReason {
     NameFree,
     /// This node stops.
     NodeStops,
-    /// This node left its cluster. The messages wait for the name's holder in the next one.
-    LeftCluster,
+    /// The queue had no messages while its name was missing from the table. Later messages go into a new queue.
+    Unused,
     /// The shard's set has replaced its queues.
     Regrouped,
 }
@@ -142,12 +142,24 @@ impl NameQueue {
 
     /// Closes the queue, because the name will have no further holder here.
     pub(crate) fn close(&self, reason: CloseReason) {
-        self.is_closed.store(true, Ordering::Relaxed);
+        self.close_locked(&mut self.inner.lock(), reason);
+    }
+
+    /// Closes the queue if no message waits or is in flight. Returns whether it did.
+    pub(crate) fn close_if_idle(&self) -> bool {
         let mut inner = self.inner.lock();
+        if !inner.messages.is_empty() || inner.messages.in_flight() > 0 {
+            return false;
+        }
+        self.close_locked(&mut inner, CloseReason::Unused);
+        true
+    }
+
+    fn close_locked(&self, inner: &mut QueueState, reason: CloseReason) {
+        self.is_closed.store(true, Ordering::Relaxed);
         inner.route = None;
         inner.messages.close();
         inner.close_reason.get_or_insert(reason);
-        drop(inner);
         self.wake();
     }
 
@@ -522,7 +534,7 @@ impl NameMessage {
                     CallError::NoPartition(format!("this node left its cluster; nothing was sent to {name}"))
                         .into()
                 }
-                Some(CloseReason::NameFree | CloseReason::LeftCluster | CloseReason::Regrouped) | None => {
+                Some(CloseReason::NameFree | CloseReason::Unused | CloseReason::Regrouped) | None => {
                     not_registered(name)
                 }
             },

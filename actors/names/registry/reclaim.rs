@@ -135,7 +135,9 @@ impl Reclaimer {
             }
             // The table is cleared under this lock. So a reader that doesn't find a name there finds it among those
             // that are being claimed.
-            self.table.clear();
+            for queue in self.table.clear() {
+                self.messenger.watch_missing(queue);
+            }
             items
         };
         self.messenger.wake_queues();

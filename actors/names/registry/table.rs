@@ -13,6 +13,7 @@ mod children;
 mod entry;
 mod jobs;
 mod kept;
+mod missing;
 mod part;
 mod records;
 mod sending;
@@ -47,7 +48,7 @@ use self::records::with_token;
 use self::trees::TreeIndex;
 pub(crate) use self::watchers::NameWatch;
 use self::watchers::Watchers;
-use crate::names::delivery::queue::CloseReason;
+use crate::names::delivery::queue::{CloseReason, NameQueue};
 use crate::watch;
 pub use part::{DirectoryProgress, Mark, Part};
 
@@ -148,6 +149,10 @@ struct ShardState {
     last_peer: Option<Arc<Peer>>,
     /// The last steps, each with the position before it, for nodes without a replica. They have no gap.
     recent_steps: VecDeque<(LogPosition, FencingToken, Arc<Step>)>,
+    /// Queues of names that have no entry, but may return; see [`missing`].
+    queues_of_missing: BTreeMap<Name, Arc<NameQueue>>,
+    /// Higher than any instance number that a queue has seen in a previous cluster; see [`Self::instance_number`].
+    instance_offset: u64,
 }
 
 /// Boots of nodes that may hold names, by the newest snapshot.
@@ -509,6 +514,7 @@ impl NameTable {
                 }
             }
         }
+        inner.adopt_queue(name);
     }
 
     fn peer(&self, inner: &mut ShardState, node: &NodeBoot) -> Arc<Peer> {
@@ -573,19 +579,24 @@ impl NameTable {
         drop(self.shared.events.send(Arc::new(event)));
     }
 
-    /// This node left its cluster: removes all names.
-    pub(crate) fn clear(&self) {
+    /// This node left its cluster: removes all names. Returns the queues that have messages, and now wait for their
+    /// names to return.
+    #[must_use = "a queue waits until `remove_missing_if` removes it"]
+    pub(crate) fn clear(&self) -> Vec<Arc<NameQueue>> {
+        let mut kept = Vec::new();
         for shard in &self.shared.shards {
             let mut inner = shard.inner.write();
             let previous = self.shared.trees.replace(&mut inner, &self.shared.watchers, std::mem::take);
-            for queue in previous.entries.into_values().filter_map(NameEntry::into_queue) {
-                queue.close(CloseReason::LeftCluster);
-            }
+            kept.extend(inner.keep_queues_of(previous));
             shard.position.send_replace(LogPosition::ZERO);
         }
         *self.shared.peers.lock() = Peers::default();
         self.shared.is_restored.store(false, Ordering::Relaxed);
         self.shared.watchers.wake_all();
+
+        // The order of the entries is random, and the tasks of the queues must start in a repeatable order.
+        kept.sort_by(|a, b| a.name.cmp(&b.name));
+        kept
     }
 }
 

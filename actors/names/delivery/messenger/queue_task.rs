@@ -89,7 +89,9 @@ pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
             (NextAction::Idle, _) => return,
             (NextAction::Closed, _) => {
                 let (items, close_reason) = queue.close_and_drain();
-                messenger.end_messages(&queue.name, items, close_reason);
+                for item in items {
+                    item.refuse(&queue.name, EnqueueError::Closed, close_reason);
+                }
                 return;
             }
             (NextAction::Overtaken(item), _) => item.refuse(&queue.name, EnqueueError::Overtaken, None),

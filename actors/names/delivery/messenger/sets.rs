@@ -127,7 +127,7 @@ impl Messenger {
             calls.into_iter().for_each(NameMessage::reply_timeout);
         }
 
-        // A directory that has lost entries, or that of another cluster, numbers its instances anew.
+        // A directory that has lost entries numbers its instances anew.
         let last_instance = queue.last_instance();
         if table.holder_of(queue).is_some_and(|(instance, _)| instance < last_instance) {
             self.renew_queues(set, &|queues| queues.by_index.iter().any(|it| Arc::ptr_eq(it, queue)));

@@ -11,7 +11,7 @@ use super::{NameEntry, NameTable, ShardState};
 use crate::names::children::child::actor_name;
 use crate::names::delivery::queue::{LocalRoute, NameQueue};
 
-/// An instance that can respond, with the number of its claim.
+/// An instance that can respond, with the number by which queues know it.
 type Instance = (FencingToken, ActorAddress);
 
 impl NameTable {
@@ -19,13 +19,13 @@ impl NameTable {
     pub(crate) fn send_target(&self, name: &Name) -> Option<(Arc<NameQueue>, Option<Instance>)> {
         self.read(directory_of(name), |shard| {
             let entry = shard.entries.get(name).filter(|entry| !entry.is_guard())?;
-            Some((Arc::clone(entry.queue(name)), self.instance_of(entry)))
+            Some((Arc::clone(entry.queue(name)), self.instance_of(shard, entry)))
         })?
     }
 
     /// Returns the instance that may receive the messages of a queue.
     pub(crate) fn holder_of(&self, queue: &NameQueue) -> Option<Instance> {
-        self.read(directory_of(&queue.name), |shard| self.instance_of(shard.entry_for(queue)?))?
+        self.read(directory_of(&queue.name), |shard| self.instance_of(shard, shard.entry_for(queue)?))?
     }
 
     /// Calls a function with a name's running child and its queue, under the table's lock. For a shard, the caller
@@ -46,7 +46,7 @@ impl NameTable {
             let queue = queue.unwrap_or_else(|| entry.queue(name));
             let spec = &entry.child()?.spec;
             queue.receiver(|| actor_name(&queue.name, spec));
-            send(entry.number, holder, queue)
+            send(shard.instance_number(entry.number), holder, queue)
         })?
     }
 
@@ -84,7 +84,7 @@ impl NameTable {
             // These conditions can change while the entry stays the same, so a negative result is not recorded.
             let holder = entry.reachable_child().filter(|holder| !self.is_silent(&holder.node))?;
             queue.receiver(|| actor_name(&queue.name, &child.spec));
-            queue.bind(Some(find(entry.number, holder)?));
+            queue.bind(Some(find(shard.instance_number(entry.number), holder)?));
             Some(())
         });
     }
@@ -105,9 +105,9 @@ impl NameTable {
 
     /// Messages to a silent member wait here, so that a successor can have them if it is lost.
     #[inline(always)]
-    fn instance_of(&self, entry: &NameEntry) -> Option<Instance> {
+    fn instance_of(&self, shard: &ShardState, entry: &NameEntry) -> Option<Instance> {
         let holder = entry.reachable_holder().filter(|holder| !self.is_silent(&holder.node))?;
-        Some((entry.number, holder))
+        Some((shard.instance_number(entry.number), holder))
     }
 }
 
