@@ -159,6 +159,19 @@ impl ConfigStore {
     /// Deletes the configuration, because this node leaves its cluster.
     pub fn clear(&self) {
         let _guard = self.lock_updates();
+        self.clear_locked();
+    }
+
+    /// Deletes the configuration if it belongs to another cluster than this one, which the node is now in. An update
+    /// from the previous cluster can arrive just after [`Self::clear`], and would make the store reject all others.
+    pub(crate) fn clear_unless_of(&self, cluster: ClusterId) {
+        let _guard = self.lock_updates();
+        if self.cluster().is_some_and(|known| known != cluster) {
+            self.clear_locked();
+        }
+    }
+
+    fn clear_locked(&self) {
         self.store_view(ConfigView::default());
         self.shared.newest.send_replace((None, ConfigVersion::ZERO));
     }

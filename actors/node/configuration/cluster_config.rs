@@ -384,7 +384,6 @@ impl ClusterConfig {
         let mut announced = self.lock_announced_version();
         match &state.bootstrap {
             Some(bootstrap) => {
-                self.store.replace_if_newer(bootstrap.id, configuration);
                 self.announce(bootstrap.id, configuration, &mut announced);
             }
             // The first node leads before its cluster is bootstrapped. It announces the configuration afterwards.
@@ -402,9 +401,12 @@ impl ClusterConfig {
     fn announce(
         &self,
         cluster: ClusterId,
-        configuration: &Configuration,
+        configuration: &Arc<Configuration>,
         announced: &mut Option<ConfigVersion>,
     ) {
+        self.store.clear_unless_of(cluster);
+        self.store.replace_if_newer(cluster, configuration);
+
         let version = configuration.version();
         let since = announced.replace(version).unwrap_or(version);
         let changes: Vec<Change> =
@@ -433,6 +435,10 @@ impl ClusterConfig {
             return None;
         }
         let store = &self.store;
+        // A node that is still moving to the announcing cluster needs the configuration of the one that it leaves.
+        if self.view.snapshots.cluster() == Some(announcement.cluster) {
+            store.clear_unless_of(announcement.cluster);
+        }
         store.apply_changes(announcement.cluster, &announcement.changes);
         if announcement.version == ConfigVersion::ZERO {
             store.set_empty(announcement.cluster);
