@@ -95,6 +95,7 @@ pub(super) async fn stop(parts: &NodeParts) {
 
     tokio::select! {
         biased;
+        () = depart_if_admitted(parts) => {}
         () = hand_over(parts, deadlines) => {}
         () = end_handlers_from(parts, deadlines.handlers) => {}
     }
@@ -366,6 +367,19 @@ async fn hand_over_partitions(parts: &NodeParts) {
     if let Err(error) = parts.leader_requests.send_to_leader(request, parts.lifecycle.stop_within).await {
         tracing::warn!(%error, "hand-over of partitions not confirmed, the stop continues with its next step");
     }
+}
+
+/// Announces the departure of a node that becomes a member only during its stop, because it was joining when the stop
+/// began. Otherwise the cluster would give it partitions and children that it no longer starts. Never returns.
+async fn depart_if_admitted(parts: &NodeParts) {
+    let is_member =
+        |snapshot: &Option<Arc<Snapshot>>| snapshot.as_ref().is_some_and(|it| it.names(&parts.id));
+    let mut snapshots = parts.view.snapshots.subscribe();
+    let was_member = is_member(&snapshots.borrow());
+    if !was_member && snapshots.wait_for(is_member).await.is_ok() {
+        hand_over_partitions(parts).await;
+    }
+    std::future::pending::<()>().await;
 }
 
 /// Waits until the partitions can do without this node's replicas (M9).

@@ -1,9 +1,9 @@
 //! Pods with an arbiter continue after any loss, and never run a singleton twice.
 
 mod application;
-mod casts;
 mod copies;
 mod keeping;
+mod rejoining;
 mod succession;
 
 use std::time::UNIX_EPOCH;
