@@ -13,10 +13,10 @@
 //! [`History::check`]:
 //!
 //! ```
-//! use tumen_core::Moment;
+//! use tumen_core::MonotonicTime;
 //! use tumen_lab::history::{Call, History, Reply};
 //!
-//! let at = Moment::from_millis;
+//! let at = MonotonicTime::from_millis;
 //! let mut history = History::new();
 //! let write = history.record_call("key", at(1), Call::Write(7));
 //! history.record_reply(&write, at(3), Reply::Done)?;

@@ -66,7 +66,7 @@ pub struct ResourceReport {
     pub level: Level,
     /// The amount that the node may use.
     pub limit: u64,
-    /// See [`Budget::free`].
+    /// See [`Budget::room`].
     pub room: u64,
     /// See [`Budget::slack`].
     pub slack: u64,
