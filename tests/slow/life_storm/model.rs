@@ -54,6 +54,8 @@ pub(super) struct Events {
     /// The children whose schedules began again.
     pub(super) new_schedules: Vec<String>,
     pub(super) absences: Absences,
+    /// The names of the nodes that were frozen.
+    pub(super) frozen: Vec<String>,
     /// True if stop hooks send casts in this step.
     pub(super) hooks_send: bool,
     pub(super) failed_calls: Vec<String>,

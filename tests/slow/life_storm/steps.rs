@@ -198,7 +198,12 @@ impl Life {
         match fault {
             Fault::Kill => drop(join_all(victims.iter().map(|number| cluster.kill(*number))).await),
             Fault::Stop => drop(join_all(victims.iter().map(|number| cluster.stop(*number))).await),
-            Fault::Freeze => victims.iter().for_each(|number| cluster.freeze(*number)),
+            Fault::Freeze => {
+                for number in victims {
+                    cluster.freeze(*number);
+                    model(|model| model.events.frozen.push(cluster.node(*number).name().to_string()));
+                }
+            }
             Fault::Split | Fault::Isolate => cluster.split(victims),
             Fault::Heal => cluster.heal(),
             Fault::StopArbiter => cluster.arbiter().stop(),

@@ -12,6 +12,7 @@ use tumen::prelude::*;
 use super::Life;
 use super::application::{Account, Cache, KEYS, Ledger, Part, SET};
 use super::clients::Target;
+use super::model::model;
 use super::plan::Service;
 use super::promises::Verdict;
 use crate::SECOND;
@@ -19,6 +20,9 @@ use crate::SECOND;
 const TARGETS: [Target; 5] = [Target::Tree, Target::Set, Target::Cache, Target::Account, Target::Ledger];
 const ITEMS: u32 = 5;
 const SILENT_MAX: Duration = Duration::from_secs(15);
+/// The code of a frozen node keeps running, but its sessions never time out. So to its readers, a dead sender looks
+/// connected and busy, and the manual's bound for that is 30 s.
+const FROZEN_SILENT_MAX: Duration = Duration::from_secs(31);
 
 /// The task of each stream.
 pub(super) async fn count(pause: Duration, out: StreamTo<u32>) -> Result<()> {
@@ -65,7 +69,10 @@ async fn read(node: &Node, target: Target, pause: Duration) -> Result<()> {
         Target::Ledger => node.worker::<Ledger>("ledger").count(pause).await?,
     };
     for expected in (0..ITEMS).map(Some).chain([None]) {
-        let next = timeout(SILENT_MAX, numbers.next()).await;
+        let mut next = timeout(SILENT_MAX, numbers.next()).await;
+        if next.is_err() && model(|model| model.events.frozen.contains(&node.name().to_string())) {
+            next = timeout(FROZEN_SILENT_MAX - SILENT_MAX, numbers.next()).await;
+        }
         let next = next.unwrap_or_else(|_| panic!("a stream of {target:?} hangs on {}", node.name()));
         assert_eq!(next.transpose()?, expected, "a stream of {target:?} on {}", node.name());
     }
