@@ -35,8 +35,13 @@ impl Life {
         let absent: Vec<usize> = others.drain(..self.pick(&[1, 1, 1, size.div_ceil(2), size])).collect();
         let others_die = self.pick(&[true, false]);
 
-        if absent.len() * 2 > size {
-            // A majority needs nobody's consent, so it serves until its permit expires.
+        let voters = self.cluster.any_node().runtime().voters();
+        let absent_voters =
+            absent.iter().filter(|pod| voters.contains(self.cluster.node(**pod).name())).count();
+        // The voter of two pods continues alone only with the arbiter's consent.
+        let has_majority = size != 2 && absent_voters * 2 > voters.len();
+        if has_majority || absent.len() == size {
+            // A majority of the voters needs nobody's consent, so it serves until its permit expires.
             self.allow_loss(WINDOW);
         } else if others_die || size > 2 {
             self.allow_loss(IN_FLIGHT);
