@@ -338,7 +338,8 @@ impl NameClient {
         Some(format!("{} {state}", actor_name(name, &child.spec)))
     }
 
-    fn trouble_of(&self, name: &Name) -> Option<(Trouble, String)> {
+    /// Returns the problem that health reports for a child, with its details.
+    pub(crate) fn trouble_of(&self, name: &Name) -> Option<(Trouble, String)> {
         let name = name.to_string();
         let reports = self.partitions.runtime().health().actor_reports();
         let is_meant = |case: &&Case| {

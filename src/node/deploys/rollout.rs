@@ -41,7 +41,7 @@ pub(crate) async fn follow(node: Node, singletons: Vec<Name>) {
         }
 
         let obstacles = trials.check(&node).await.into_iter().chain(worker);
-        if let Some(worst) = obstacles.max_by_key(|obstacle| obstacle.is_of_release) {
+        if let Some(worst) = RolloutBlocker::worst_of(obstacles) {
             *rollout.obstacle.lock() = Some(worst);
         } else if trials.have_passed() && steady_since.elapsed() >= STEADY_FOR {
             *rollout.obstacle.lock() = None;

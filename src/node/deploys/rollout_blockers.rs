@@ -23,6 +23,8 @@ pub(crate) struct RolloutBlocker {
     pub(crate) text: String,
     /// False if nothing points to the release, as when the eldest node fails too. This node then stays in the load balancer.
     pub(crate) is_of_release: bool,
+    /// True if the text has an actor's error. False if the rollout only waits for a trial.
+    pub(crate) names_failure: bool,
 }
 
 /// The result of this node's checks.
@@ -48,7 +50,16 @@ impl Rollout {
 
 impl RolloutBlocker {
     pub(crate) fn too_early() -> Self {
-        Self { text: format!("the actors have not run for {STEADY_FOR:?} yet"), is_of_release: true }
+        Self {
+            text: format!("the actors have not run for {STEADY_FOR:?} yet"),
+            is_of_release: true,
+            names_failure: false,
+        }
+    }
+
+    /// Returns the blocker that the probe reports. One that only waits must not hide the error of another.
+    pub(crate) fn worst_of(blockers: impl Iterator<Item = Self>) -> Option<Self> {
+        blockers.max_by_key(|blocker| (blocker.is_of_release, blocker.names_failure))
     }
 }
 
@@ -79,7 +90,7 @@ pub(crate) fn failing_worker(runtime: &Runtime) -> Option<RolloutBlocker> {
     });
     let detail = troubled.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
     let text = format!("worker {} fails to start on {}: {detail}", worker.kind, host.node);
-    Some(RolloutBlocker { text, is_of_release: !fails_on_eldest(worker) })
+    Some(RolloutBlocker { text, is_of_release: !fails_on_eldest(worker), names_failure: true })
 }
 
 /// Under manual rebalancing all primaries can gather on the eldest node, so that no other one has started a worker.
@@ -93,7 +104,7 @@ pub(crate) fn untried_workers(runtime: &Runtime) -> Option<RolloutBlocker> {
     }
 
     let text = format!("only {} runs workers; if that lasts, run `tumen rebalance` or drain it", eldest.node);
-    Some(RolloutBlocker { text, is_of_release: false })
+    Some(RolloutBlocker { text, is_of_release: false, names_failure: false })
 }
 
 fn takes_partitions(runtime: &Runtime) -> bool {
@@ -113,4 +124,21 @@ pub(crate) fn led_by(snapshot: &Snapshot, node: &NodeBoot) -> Vec<u32> {
     let assignments = (0..).zip(snapshot.users().assignments.iter());
     let led = assignments.filter(|(_, it)| snapshot.primary(it).is_some_and(|primary| primary.id() == node));
     led.map(|(index, _)| index).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RolloutBlocker;
+
+    #[test]
+    fn a_trial_that_waits_does_not_hide_a_failure_of_the_release() {
+        let failure =
+            |is_of_release| RolloutBlocker { text: "broken".to_owned(), is_of_release, names_failure: true };
+        let reported =
+            |blockers: [RolloutBlocker; 2]| RolloutBlocker::worst_of(blockers.into_iter()).unwrap();
+
+        assert_eq!(reported([failure(true), RolloutBlocker::too_early()]).text, "broken");
+        assert_eq!(reported([RolloutBlocker::too_early(), failure(true)]).text, "broken");
+        assert!(reported([RolloutBlocker::too_early(), failure(false)]).is_of_release);
+    }
 }

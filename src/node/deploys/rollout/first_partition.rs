@@ -40,5 +40,5 @@ pub(super) async fn awaited_partition(node: &Node, probed_at: Instant) -> Option
 
     let text = "no worker has started in this release yet, because its first partition has not arrived; if that partition is \
                 busy, wait or run `tumen partition move PARTITION --to NODE`";
-    Some(RolloutBlocker { text: text.to_owned(), is_of_release: true })
+    Some(RolloutBlocker { text: text.to_owned(), is_of_release: true, names_failure: false })
 }

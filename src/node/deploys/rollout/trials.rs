@@ -183,11 +183,11 @@ impl Trial {
             let weighted = up_members(snapshot).filter(|member| member.info.weight > 0);
             let is_old_kind = eldest(weighted).is_none_or(|eldest| eldest_host.boot <= eldest.boot);
 
-            let text = node
-                .name_client()
-                .reason_not_running(&child.name)
-                .unwrap_or_else(|| RolloutBlocker::too_early().text);
-            return Some(RolloutBlocker { text, is_of_release: !(is_old_kind && fails_on_eldest) });
+            let reason = node.name_client().reason_not_running(&child.name);
+            let names_failure = node.name_client().trouble_of(&child.name).is_some();
+            let text = reason.unwrap_or_else(|| RolloutBlocker::too_early().text);
+            let is_of_release = !(is_old_kind && fails_on_eldest);
+            return Some(RolloutBlocker { text, is_of_release, names_failure });
         };
         self.down_since_start = None;
         Some(self.move_here(node, &child, &holder.node).await)
@@ -261,12 +261,13 @@ impl Trial {
             Some(Starts::Failed { reason, .. }) => Some(reason),
             _ => actor_tracker.past_of(&actor).last_error,
         };
+        let names_failure = error.is_some();
         let error = error
             .as_deref()
             .unwrap_or("it moves once it is idle; if that lasts, see the logs of the other nodes");
         let text =
             format!("{actor} runs on {}, and has not kept running on a newer node: {error}", from.node);
-        RolloutBlocker { text, is_of_release: true }
+        RolloutBlocker { text, is_of_release: true, names_failure }
     }
 }
 
