@@ -28,11 +28,29 @@ fn wait_until_healthy(cluster: &Cluster) {
 fn quiet(cluster: &Cluster, stream: &Stream) {
     cluster.wait_until_settled();
     wait_until_healthy(cluster);
+    completed_rebalances(stream);
+}
+
+/// Waits until the latest rebalance has completed, and returns the events of all rebalances.
+fn completed_rebalances(stream: &Stream) -> Vec<Json> {
     wait_until("every rebalance is over", PATIENCE, || {
         let events = stream.of(&["rebalance_started", "rebalance_completed"]);
         let over = events.last().is_none_or(|last| last["event"] == "rebalance_completed");
-        check(over, || format!("{events:?}"))
-    });
+        check(over, || format!("{events:?}")).map(|()| events)
+    })
+}
+
+/// Returns the latest primary of each partition that has moved. Asserts that each move begins where the previous one ended.
+fn reported_primaries(stream: &Stream) -> BTreeMap<String, Json> {
+    let mut primaries = BTreeMap::new();
+    for event in stream.of(&["partition_moved"]) {
+        let id = event["partition"].as_str().unwrap().to_owned();
+        if let Some(was) = primaries.insert(id, event["to"].clone()) {
+            assert_eq!(was, event["from"], "{event}");
+        }
+        assert!(event["reason"].is_string() && event["copies_from"].is_array(), "{event}");
+    }
+    primaries
 }
 
 #[test]
@@ -113,7 +131,8 @@ fn each_node_reports_events_in_order_and_without_a_gap() {
         assert!(about["away_ms"].as_u64().unwrap() > 0 && held == 8, "{event}");
     }
     // The starts and ends of rebalances alternate, and each pair has the same trigger.
-    let rebalances = stream.of(&["rebalance_started", "rebalance_completed"]);
+    // The return of primaries to the restarted node can begin after the cluster was quiet.
+    let rebalances = completed_rebalances(stream);
     for pair in rebalances.chunks(2) {
         assert_eq!(
             (&pair[0]["event"], &pair[1]["event"]),
@@ -127,21 +146,16 @@ fn each_node_reports_events_in_order_and_without_a_gap() {
     for trigger in ["node_down", "node_up", "drain"] {
         assert!(triggers.contains(&trigger), "{trigger}: {triggers:?}");
     }
-    // Consecutive primaries of each partition are consistent, and the last one is the current primary.
-    let mut primaries: BTreeMap<String, Json> = BTreeMap::new();
-    for event in stream.of(&["partition_moved"]) {
-        let id = event["partition"].as_str().unwrap().to_owned();
-        if let Some(was) = primaries.insert(id, event["to"].clone()) {
-            assert_eq!(was, event["from"], "{event}");
-        }
-        assert!(event["reason"].is_string() && event["copies_from"].is_array(), "{event}");
-    }
-    let shown = cluster.get(first, "/partitions");
-    for partition in shown["partitions"].as_array().unwrap() {
-        if let Some(last) = primaries.get(partition["id"].as_str().unwrap()) {
-            assert_eq!(*last, partition["primary_node"], "{partition}");
-        }
-    }
+    // The last event of each partition names its current primary. A move can fall between the two reads.
+    wait_until("the events name the current primaries", PATIENCE, || {
+        let primaries = reported_primaries(stream);
+        let shown = cluster.get(first, "/partitions");
+        shown["partitions"].as_array().unwrap().iter().try_for_each(|partition| {
+            let reported = primaries.get(partition["id"].as_str().unwrap());
+            let is_current = reported.is_none_or(|node| *node == partition["primary_node"]);
+            check(is_current, || format!("the events name {reported:?} for {partition}"))
+        })
+    });
     // The health degraded and recovered with each node.
     let health = || -> Vec<Json> {
         stream.of(&["health"]).into_iter().filter(|event| event["node"].is_null()).collect()
