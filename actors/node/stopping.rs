@@ -95,7 +95,7 @@ pub(super) async fn stop(parts: &NodeParts) {
 
     tokio::select! {
         biased;
-        () = depart_if_admitted(parts) => {}
+        () = depart_once_possible(parts) => {}
         () = hand_over(parts, deadlines) => {}
         () = end_handlers_from(parts, deadlines.handlers) => {}
     }
@@ -369,14 +369,20 @@ async fn hand_over_partitions(parts: &NodeParts) {
     }
 }
 
-/// Announces the departure of a node that becomes a member only during its stop, because it was joining when the stop
-/// began. Otherwise the cluster would give it partitions and children that it no longer starts. Never returns.
-async fn depart_if_admitted(parts: &NodeParts) {
-    let is_member =
-        |snapshot: &Option<Arc<Snapshot>>| snapshot.as_ref().is_some_and(|it| it.names(&parts.id));
+/// Announces the departure later if that isn't possible when the stop begins, because this node is still joining or no
+/// other node can serve yet. Otherwise the later steps would wait for moves that the cluster never starts. Never returns.
+async fn depart_once_possible(parts: &NodeParts) {
+    let can_depart = || {
+        let snapshot = parts.view.snapshots.newest();
+        snapshot.is_some_and(|it| it.names(&parts.id) && others_can_serve(&parts.transport, &parts.id, &it))
+    };
+
     let mut snapshots = parts.view.snapshots.subscribe();
-    let was_member = is_member(&snapshots.borrow());
-    if !was_member && snapshots.wait_for(is_member).await.is_ok() {
+    if !can_depart() {
+        while !can_depart() {
+            // The channel doesn't report new sessions, so these are checked again after a while.
+            let _ = tokio::time::timeout(CHECK_EVERY, snapshots.changed()).await;
+        }
         hand_over_partitions(parts).await;
     }
     std::future::pending::<()>().await;

@@ -72,6 +72,26 @@ async fn a_pod_that_stops_while_it_rejoins_hands_over_and_delivers_its_casts() {
 }
 
 #[tokio::test]
+async fn a_voter_hands_over_to_a_pod_that_reconnects_during_its_stop() {
+    for cut_ms in (2000..3200).step_by(100) {
+        drop(TRACES.take());
+        let cluster = start(2, |node| setup(node).arbiter_window(10 * SECOND)).await;
+        sleep(10 * SECOND).await;
+        let pods = leader_first(&cluster, 2);
+        cluster.set_latency(Duration::from_millis(2));
+        cluster.split(&pods[1..]);
+        sleep(Duration::from_millis(cut_ms)).await;
+        cluster.heal();
+
+        let begun = Instant::now();
+        cluster.stop(pods[0]).await;
+        assert!(begun.elapsed() < 3 * SECOND, "after {cut_ms} ms: {:?}", begun.elapsed());
+        runs_within(&cluster, 15 * SECOND).await;
+        cluster.assert_invariants();
+    }
+}
+
+#[tokio::test]
 async fn a_rejoining_pod_continues_alone_if_the_survivor_stops() {
     for delay_ms in [0, 2, 4, 8, 16, 50] {
         let (cluster, replaced, survivor) = take_over().await;
