@@ -226,3 +226,50 @@ async fn a_canary_tries_only_children_that_are_not_pinned() {
     assert_eq!(pinned.map(host), [1; 6]);
     assert_eq!(["free", "mail"].map(host), [canary; 2]);
 }
+
+/// The node that joins a cluster of three.
+const CANARY: &str = "node-3";
+
+struct Broken;
+
+#[tumen::child("broken")]
+impl Broken {
+    async fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        if cx.node_handle().name().as_str() != CANARY {
+            return Ok(Self);
+        }
+        sleep(3 * SECOND).await;
+        Err(Error::failed("the password is wrong"))
+    }
+}
+
+struct Slow;
+
+#[tumen::child("slow")]
+impl Slow {
+    async fn start(cx: &mut ChildContext<Self>) -> Self {
+        if cx.node_handle().name().as_str() == CANARY {
+            sleep(18 * SECOND).await;
+        }
+        Self
+    }
+}
+
+#[tokio::test]
+async fn a_probe_keeps_naming_an_error_during_retries_and_slow_starts() {
+    let with_both = |node: Builder| {
+        let node = node.partitions(3).health_interval(SECOND).register::<Broken>().register::<Slow>();
+        node.singleton::<Broken>("broken", ()).singleton::<Slow>("slow", ())
+    };
+    let cluster = TestCluster::new(3).seed(1).start(with_both).await;
+    cluster.deploy(with_both);
+    let canary = cluster.add_node().await;
+    probe(&cluster, canary, MANIFEST, 6).await.unwrap_err();
+
+    for _ in 0..80 {
+        let (status, reason) = http(&cluster, canary, MANIFEST, &[], "").await;
+        assert_eq!(status, 503);
+        assert!(reason.contains("the password is wrong"), "{reason}");
+        sleep(SECOND / 2).await;
+    }
+}

@@ -23,8 +23,18 @@ pub(crate) struct RolloutBlocker {
     pub(crate) text: String,
     /// False if nothing points to the release, as when the eldest node fails too. This node then stays in the load balancer.
     pub(crate) is_of_release: bool,
-    /// True if the text has an actor's error. False if the rollout only waits for a trial.
-    pub(crate) names_failure: bool,
+    pub(crate) evidence: Evidence,
+}
+
+/// How much a blocker's text says about a fault, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Evidence {
+    /// The rollout only waits for a trial.
+    Nothing,
+    /// Health reports a problem of an actor that hasn't failed, such as a slow start.
+    Symptom,
+    /// The text has an actor's error.
+    Error,
 }
 
 /// The result of this node's checks.
@@ -53,13 +63,13 @@ impl RolloutBlocker {
         Self {
             text: format!("the actors have not run for {STEADY_FOR:?} yet"),
             is_of_release: true,
-            names_failure: false,
+            evidence: Evidence::Nothing,
         }
     }
 
-    /// Returns the blocker that the probe reports. One that only waits must not hide the error of another.
+    /// Returns the blocker that the probe reports. One that only waits, or is slow, must not hide the error of another.
     pub(crate) fn worst_of(blockers: impl Iterator<Item = Self>) -> Option<Self> {
-        blockers.max_by_key(|blocker| (blocker.is_of_release, blocker.names_failure))
+        blockers.max_by_key(|blocker| (blocker.is_of_release, blocker.evidence))
     }
 }
 
@@ -90,7 +100,7 @@ pub(crate) fn failing_worker(runtime: &Runtime) -> Option<RolloutBlocker> {
     });
     let detail = troubled.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
     let text = format!("worker {} fails to start on {}: {detail}", worker.kind, host.node);
-    Some(RolloutBlocker { text, is_of_release: !fails_on_eldest(worker), names_failure: true })
+    Some(RolloutBlocker { text, is_of_release: !fails_on_eldest(worker), evidence: Evidence::Error })
 }
 
 /// Under manual rebalancing all primaries can gather on the eldest node, so that no other one has started a worker.
@@ -104,7 +114,7 @@ pub(crate) fn untried_workers(runtime: &Runtime) -> Option<RolloutBlocker> {
     }
 
     let text = format!("only {} runs workers; if that lasts, run `tumen rebalance` or drain it", eldest.node);
-    Some(RolloutBlocker { text, is_of_release: false, names_failure: false })
+    Some(RolloutBlocker { text, is_of_release: false, evidence: Evidence::Nothing })
 }
 
 fn takes_partitions(runtime: &Runtime) -> bool {
@@ -128,12 +138,15 @@ pub(crate) fn led_by(snapshot: &Snapshot, node: &NodeBoot) -> Vec<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::RolloutBlocker;
+    use super::{Evidence, RolloutBlocker};
 
     #[test]
     fn a_trial_that_waits_does_not_hide_a_failure_of_the_release() {
-        let failure =
-            |is_of_release| RolloutBlocker { text: "broken".to_owned(), is_of_release, names_failure: true };
+        let failure = |is_of_release| RolloutBlocker {
+            text: "broken".to_owned(),
+            is_of_release,
+            evidence: Evidence::Error,
+        };
         let reported =
             |blockers: [RolloutBlocker; 2]| RolloutBlocker::worst_of(blockers.into_iter()).unwrap();
 

@@ -10,7 +10,7 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;
 
 use super::trials::with_same_release;
-use crate::node::deploys::rollout_blockers::{RolloutBlocker, eldest, led_by, up_members};
+use crate::node::deploys::rollout_blockers::{Evidence, RolloutBlocker, eldest, led_by, up_members};
 use crate::node::handle::Node;
 
 /// A partition waits 5 minutes for its streams. One with endless later replies never comes, and the deploy must not wait for ever.
@@ -40,5 +40,5 @@ pub(super) async fn awaited_partition(node: &Node, probed_at: Instant) -> Option
 
     let text = "no worker has started in this release yet, because its first partition has not arrived; if that partition is \
                 busy, wait or run `tumen partition move PARTITION --to NODE`";
-    Some(RolloutBlocker { text: text.to_owned(), is_of_release: true, names_failure: false })
+    Some(RolloutBlocker { text: text.to_owned(), is_of_release: true, evidence: Evidence::Nothing })
 }

@@ -22,12 +22,12 @@ use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::names::{Child, Claim, Name, Specification};
-use tumen_core::supervision::{Restart, Supervision};
+use tumen_core::supervision::{Restart, Supervision, Trouble};
 use tumen_core::wire::stable_hash;
 
 use super::own_failures;
 use crate::node::children::name_client::KnownChild;
-use crate::node::deploys::rollout_blockers::{RolloutBlocker, STEADY_FOR, eldest, up_members};
+use crate::node::deploys::rollout_blockers::{Evidence, RolloutBlocker, STEADY_FOR, eldest, up_members};
 use crate::node::handle::Node;
 
 /// Pauses between the moves of one trial. Each move interrupts a child that works.
@@ -183,11 +183,9 @@ impl Trial {
             let weighted = up_members(snapshot).filter(|member| member.info.weight > 0);
             let is_old_kind = eldest(weighted).is_none_or(|eldest| eldest_host.boot <= eldest.boot);
 
-            let reason = node.name_client().reason_not_running(&child.name);
-            let names_failure = node.name_client().trouble_of(&child.name).is_some();
-            let text = reason.unwrap_or_else(|| RolloutBlocker::too_early().text);
+            let (text, evidence) = describe_downtime(node, &child);
             let is_of_release = !(is_old_kind && fails_on_eldest);
-            return Some(RolloutBlocker { text, is_of_release, names_failure });
+            return Some(RolloutBlocker { text, is_of_release, evidence });
         };
         self.down_since_start = None;
         Some(self.move_here(node, &child, &holder.node).await)
@@ -232,8 +230,7 @@ impl Trial {
     async fn move_here(&mut self, node: &Node, child: &KnownChild, from: &NodeBoot) -> RolloutBlocker {
         let actor = actor_name(&child.name, &child.spec);
         let family = Family::of(&child.spec.kind, &child.name);
-        let actor_tracker = node.runtime().lease_guard().actor_tracker();
-        let own_starts = actor_tracker.own_starts().of(&family);
+        let own_starts = node.runtime().lease_guard().actor_tracker().own_starts().of(&family);
 
         // Another singleton of the kind may have started here, so the child itself must have restarted.
         let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
@@ -257,17 +254,14 @@ impl Trial {
         }
 
         self.reported = own_failures::report(node, &family);
-        let error = match own_starts {
-            Some(Starts::Failed { reason, .. }) => Some(reason),
-            _ => actor_tracker.past_of(&actor).last_error,
-        };
-        let names_failure = error.is_some();
+        let error = last_error_here(node, child);
+        let evidence = if error.is_some() { Evidence::Error } else { Evidence::Nothing };
         let error = error
             .as_deref()
             .unwrap_or("it moves once it is idle; if that lasts, see the logs of the other nodes");
         let text =
             format!("{actor} runs on {}, and has not kept running on a newer node: {error}", from.node);
-        RolloutBlocker { text, is_of_release: true, names_failure }
+        RolloutBlocker { text, is_of_release: true, evidence }
     }
 }
 
@@ -286,6 +280,32 @@ impl TrialTarget {
             Self::Family(family) => select(node, family, 1, &is_wanted).pop()?,
         };
         KnownChild::of(node.names(), name, claim)
+    }
+}
+
+/// Says why a child isn't running.
+fn describe_downtime(node: &Node, child: &KnownChild) -> (String, Evidence) {
+    let Some(state) = node.name_client().reason_not_running(&child.name) else {
+        return (RolloutBlocker::too_early().text, Evidence::Nothing);
+    };
+    let trouble = node.name_client().trouble_of(&child.name).map(|(trouble, _)| trouble);
+    if trouble == Some(Trouble::FailsToStart) {
+        return (state, Evidence::Error);
+    }
+
+    // Health has no error while a trial is repeated, but this node remembers the previous one.
+    if let Some(error) = last_error_here(node, child) {
+        return (format!("{state}; the last error on {} was: {error}", node.name()), Evidence::Error);
+    }
+    (state, if trouble.is_some() { Evidence::Symptom } else { Evidence::Nothing })
+}
+
+/// Returns the last error of a family that has never started on this node, or else the child's own last error here.
+fn last_error_here(node: &Node, child: &KnownChild) -> Option<String> {
+    let actor_tracker = node.runtime().lease_guard().actor_tracker();
+    match actor_tracker.own_starts().of(&Family::of(&child.spec.kind, &child.name)) {
+        Some(Starts::Failed { reason, .. }) => Some(reason),
+        _ => actor_tracker.past_of(&actor_name(&child.name, &child.spec)).last_error,
     }
 }
 
