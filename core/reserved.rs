@@ -73,11 +73,15 @@ declare! {
     Shedding = "tumen:shedding", copy: true, backup: false;
     /// Work that was running when a node crashed.
     Crash = "tumen:crash/", copy: true, backup: false;
+    /// The version to which an operator has raised the cluster.
+    Upgraded = "tumen:upgraded", copy: true, backup: false;
 
     /// The minimum write quorum. Like the mode and the number of replicas, it belongs to one cluster.
     MinReplicas = "tumen:min-replicas", copy: false, backup: false;
     /// The previous mode and number of replicas.
     Lowered = "tumen:lowered", copy: false, backup: false;
+    /// An operator has chosen the mode `async` while that was still the cluster's default.
+    AsyncChosen = "tumen:async-chosen", copy: false, backup: false;
     /// The floor of the numbers in the partitions' logs.
     NumberFloor = "tumen:number-floor", copy: false, backup: false;
     /// A node stops, or is drained.

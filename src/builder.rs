@@ -22,7 +22,9 @@ use tumen_actors::names::registry::conflicts::Resolver;
 use tumen_core::NodeName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::membership::sides::SplitPolicy;
-use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::placement::coordinator::{
+    CrashDetection, CreatePolicy, RebalancePolicy, UpgradePolicy,
+};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::names::Name;
 use tumen_core::names::children::placement::Placement;
@@ -250,7 +252,7 @@ impl Builder {
         #[doc(alias("ReplicationFactor", "replication_factor"))]
         replication(u32) |n| n.show();
         /// ```
-        /// let builder = tumen::Node::builder("shop", "node-1").mode(tumen::Mode::Strong);
+        /// let builder = tumen::Node::builder("shop", "node-1").mode(tumen::Mode::Sync);
         /// ```
         #[doc(alias(":async", ":sync", ":strong"))]
         mode(Mode) |mode| mode.show();
@@ -266,6 +268,7 @@ impl Builder {
         initial_format(u32) |n| n.show();
         create(CreatePolicy) |when| when.show();
         rebalance(RebalancePolicy) |when| when.show();
+        upgrade(UpgradePolicy) |when| when.show();
         rebalance_children_after(Duration) |time| time.show();
         rebalance_by_load(bool) |is_on| is_on.show();
         rebuild_after(Duration) |time| time.show();
@@ -815,6 +818,14 @@ impl<C> Builder<C> {
     #[doc(hidden)]
     pub const fn hide_feature(mut self, feature: tumen_core::cluster::feature::Feature) -> Self {
         self.application.hidden_feature = Some(feature);
+        self
+    }
+
+    /// Announces no release, as a node of 0.1.14 does, for tumen's own tests.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub const fn hide_release(mut self) -> Self {
+        self.application.release = tumen_core::cluster::deploys::release::Release::V0_1_14;
         self
     }
 

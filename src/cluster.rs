@@ -16,7 +16,9 @@ pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};
 pub use tumen_core::cluster::configuration::ExpectedVersion;
 pub use tumen_core::cluster::membership::member::Member;
 pub use tumen_core::cluster::membership::sides::SplitPolicy;
-pub use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+pub use tumen_core::cluster::placement::coordinator::{
+    CrashDetection, CreatePolicy, RebalancePolicy, UpgradePolicy,
+};
 pub use tumen_core::cluster::placement::snapshot::Snapshot;
 pub use tumen_core::ids::NameError;
 pub use tumen_core::{

@@ -20,7 +20,9 @@ use tumen_actors::private_files;
 use tumen_actors::transport::tls::{Credentials, CredentialsError, TlsFiles};
 use tumen_core::cluster::membership::member::Zone;
 use tumen_core::cluster::membership::sides::SplitPolicy;
-use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::placement::coordinator::{
+    CrashDetection, CreatePolicy, RebalancePolicy, UpgradePolicy,
+};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::names::registry::conflict::ConflictPolicy;
 use tumen_core::partitioner::Partitioner;
@@ -140,14 +142,14 @@ settings_table! {
         /// Strategy that places the replicas: balanced, rotation, consistent-hash, rendezvous, or the name of a strategy in
         /// your own code.
         plain strategy: String = "balanced";
-        /// What is guaranteed when a write is acknowledged. With `async`, the primary has the write. With `sync`, a
-        /// majority of the replicas has it. With `strong`, a majority has it in the log, which is on disk if the node
-        /// has a data directory.
-        plain mode: Mode = "async";
+        /// What is guaranteed when a write is acknowledged. With `strong`, a majority of the replicas has the write in
+        /// its log, which is on disk if the node has a data directory. With `sync`, a majority has the write in memory.
+        /// With `async`, only the primary has it, so a failover can lose it. `consistency = "available"` implies `async`.
+        plain mode: Mode = "strong";
         /// Behaviour during a network partition: `majority` pauses any side without a majority of the voters, and
         /// `available` lets every side continue. With `majority`, there is only ever one instance of each actor. With
         /// `available`, duplicates are merged when the network heals. `available` suits names, children, singletons,
-        /// and workers whose state can be merged or that have no state. It requires mode `async` and no `data_dir`.
+        /// and workers whose state can be merged or that have no state. It implies mode `async`, and allows no `data_dir`.
         plain consistency: SplitPolicy = "majority";
         /// Which actor keeps a name that was registered on both sides of a network partition. `oldest` keeps the actor
         /// that has had the name for longer, and `newest` keeps the actor that registered it later. This setting
@@ -318,6 +320,12 @@ settings_table! {
         /// itself.
         plain log_filter: String = "info,openraft=off,ractor=error,ractor_cluster=error,tumen::audit=info" [also "RUST_LOG"];
     };
+    "Upgrades" {
+        /// When the cluster raises its version, after which you can't go back to the previous version of tumen. `auto`
+        /// means as soon as all members run this version. `manual` means when you run `tumen cluster upgrade`, and
+        /// applies as long as any member has that setting.
+        plain upgrade: UpgradePolicy = "auto";
+    }
     "Silent nodes" {
         /// How long a node may be frozen or disconnected and still keep its names and children. In an application
         /// without replicated state, the node also keeps its workers. Calls to these actors wait in the meantime, so

@@ -19,7 +19,7 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -120,6 +120,8 @@ const FORMAT: u32 = 1;
 const SEGMENTS_FORMAT: u32 = 2;
 /// Format of a file of replicas whose states may name the files of tables.
 const TABLE_FILES_FORMAT: u32 = 3;
+/// Format of a file of replicas whose cluster has raised its version to 0.2.0.
+const RAISED_FORMAT: u32 = 4;
 const NODE_KEY: &[u8] = b"node";
 const JOURNAL_KEY: &[u8] = b"journal";
 const PROBE_KEY: &[u8] = b"probe";
@@ -159,8 +161,10 @@ struct Inner {
     /// The simulated disk of a store in memory, if it has one.
     simulated: Option<SimulatedDisk>,
     node: NodeRecord,
-    /// The present format. [`Self::node`] has that of the start.
+    /// The present format, apart from a raised version. [`Self::node`] has that of the start.
     format: AtomicU32,
+    /// True if the file has [`RAISED_FORMAT`].
+    is_raised: AtomicBool,
     previous: PreviousExit,
     journal_position: Option<JournalPosition>,
     boot_marks: Mutex<BootMarks>,
@@ -322,7 +326,8 @@ impl Store {
         Ok(Inner {
             backing: disk,
             simulated,
-            format: format.into(),
+            format: format.min(TABLE_FILES_FORMAT).into(),
+            is_raised: (format == RAISED_FORMAT).into(),
             node: record,
             previous,
             journal_position,
@@ -341,7 +346,8 @@ impl Store {
             inner: Arc::new(Inner {
                 backing,
                 simulated: None,
-                format: node.format.into(),
+                format: node.format.min(TABLE_FILES_FORMAT).into(),
+                is_raised: (node.format == RAISED_FORMAT).into(),
                 boot_marks: Mutex::new(BootMarks::new(node.boot)),
                 node,
                 previous,
@@ -404,8 +410,19 @@ impl Store {
         batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
     }
 
+    /// Adds to a batch whether the cluster has raised its version to 0.2.0. Older versions reject the file while it has.
+    /// The mark is removed only if the node gives up a cluster that it has just bootstrapped, and joins an older one.
+    pub fn put_raised(&self, is_raised: bool, batch: Batch) -> Batch {
+        if self.inner.is_raised.swap(is_raised, Ordering::SeqCst) == is_raised {
+            return batch;
+        }
+        batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
+    }
+
     fn node_record(&self, clean: bool) -> NodeRecord {
-        NodeRecord { format: self.inner.format.load(Ordering::SeqCst), clean, ..self.inner.node.clone() }
+        let is_raised = self.inner.is_raised.load(Ordering::SeqCst);
+        let format = if is_raised { RAISED_FORMAT } else { self.inner.format.load(Ordering::SeqCst) };
+        NodeRecord { format, clean, ..self.inner.node.clone() }
     }
 
     /// Returns the path of the file, if there is one.
@@ -605,7 +622,7 @@ fn node_batch(record: &NodeRecord) -> Batch {
 fn read_node(path: &Path, bytes: &[u8], node: &NodeName) -> Result<NodeRecord, StoreError> {
     let damaged = |reason: String| StoreError::Damaged { path: path.to_owned(), reason };
     let record: NodeRecord = codec::decode(bytes, 4096).map_err(|e| damaged(format!("node record: {e}")))?;
-    let newest = if path.ends_with(REPLICAS_FILE_NAME) { TABLE_FILES_FORMAT } else { FORMAT };
+    let newest = if path.ends_with(REPLICAS_FILE_NAME) { RAISED_FORMAT } else { FORMAT };
     if !(FORMAT..=newest).contains(&record.format) {
         return Err(StoreError::Format { path: path.to_owned(), ours: newest, theirs: record.format });
     }

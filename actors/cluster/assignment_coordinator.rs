@@ -611,7 +611,9 @@ fn completed_reply(condition: &WaitCondition, before: Option<&Snapshot>, now: &S
         }
         WaitCondition::Upgraded => ClusterReply::SettingApplied {
             version: now.version,
-            changed: before.is_none_or(|before| !before.has_tables()),
+            changed: before.is_none_or(|before| {
+                !before.has_tables() || before.cluster_version() != now.cluster_version()
+            }),
         },
         WaitCondition::Rebalanced => ClusterReply::Rebalanced {
             version: now.version,

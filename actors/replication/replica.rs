@@ -47,6 +47,7 @@ use tokio::sync::oneshot;
 use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::cluster::recovery::lost_majority::HeldReplica;
+use tumen_core::cluster::replication::quorum_floor::GroupFloor;
 use tumen_core::ids::{ConfigVersion, Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
@@ -692,7 +693,7 @@ impl LocalReplica {
     }
 
     /// Sets the minimum write quorum, also for later epochs.
-    pub(crate) fn set_floor(&self, floor: u32) {
+    pub(crate) fn set_floor(&self, floor: GroupFloor) {
         let mut inner = self.lock();
         inner.config.floor = floor;
         if let Role::Primary(primary) = &mut inner.role {

@@ -41,6 +41,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::cluster::deploys::kinds::KindIdTable;
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::storage::StoreMark;
@@ -221,6 +222,9 @@ impl Disk {
     /// Brings all queued changes to the disk. No other task may do that meanwhile.
     async fn save(&self) -> Result<SyncedWrites, StoreError> {
         if !self.has_segments() {
+            if let Some(snapshot) = self.with_queue(|queue| queue.snapshot.clone()) {
+                self.mark_version(&snapshot).await?;
+            }
             let (batch, copy) = self.take_batch()?;
             if !batch.is_empty() {
                 self.store.write(batch).await?;
@@ -236,6 +240,9 @@ impl Disk {
         // The rest of `queue` must live until the fsync has finished, because the batch counts as lag only while
         // `since` exists.
         let dirty = Vec::from(std::mem::take(&mut queue.dirty));
+        if let Some(snapshot) = &queue.snapshot {
+            self.mark_version(snapshot).await?;
+        }
         let writes = self.journal.run(|journal| journal.save(dirty)).await?;
 
         if self.journal.present_len() >= self.limits().segment_len {
@@ -252,6 +259,17 @@ impl Disk {
             self.store.write(batch).await?;
         }
         Ok(writes)
+    }
+
+    /// Keeps older versions from opening the files of a cluster that rejects them. The mark must be durable before the
+    /// records that follow this snapshot.
+    async fn mark_version(&self, snapshot: &Snapshot) -> Result<(), StoreError> {
+        let is_raised = snapshot.cluster_version().oldest_admitted >= Release::V0_2_0;
+        let batch = self.store.put_raised(is_raised, Batch::new());
+        if !batch.is_empty() {
+            self.store.write(batch).await?;
+        }
+        Ok(())
     }
 
     /// Waits until there are changes to write.

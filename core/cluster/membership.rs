@@ -20,6 +20,7 @@ pub mod labels;
 pub mod local_view;
 pub mod loopback;
 pub mod member;
+pub mod node_facts;
 pub mod seed_rejections;
 pub mod sides;
 pub(crate) mod silent_members;

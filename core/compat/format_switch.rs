@@ -81,8 +81,8 @@ impl FormatSwitch {
         self.former = stage;
     }
 
-    /// Completes the members of a cluster's first snapshot.
-    pub(crate) fn record_first(&self, bootstrap: &BootstrapRecord, members: &mut Vec<Member>) {
+    /// Completes the members of a cluster's first snapshot, and returns its stage.
+    pub(crate) fn record_first(&self, bootstrap: &BootstrapRecord, members: &mut Vec<Member>) -> SwitchStage {
         let wants_tables =
             |member: &Member| member.info.has(Feature::Tables) && !member.info.shows(Mark::FoundsOldFormat);
         let stage = if bootstrap.generation != Generation::ZERO {
@@ -94,6 +94,7 @@ impl FormatSwitch {
         };
         members.retain(|member| reads_format(stage, &member.info));
         stage.record_in(members);
+        stage
     }
 
     /// Returns the stage of the snapshot that follows `previous` with these members.

@@ -1,27 +1,30 @@
 //! The stored and sent form of the facts about a node: the entries of [`NodeInfo::services`].
 //!
 //! ```text
-//!  a node announces     kv   child:mail   +tables   +caller   +entities=cart/user   +labels=gpu,ssd   +own-lease=…   +loopback=…
-//!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…   +requires=…  on the first member
+//!  a node announces     kv   child:mail   +tables   +caller   +entities=cart/user   +labels=gpu,ssd   +own-lease=…   +loopback=…   +node=…
+//!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…   +requires=…   +cluster=…  on the first member
 //! ```
 //!
 //! Released versions read these spellings, so they never change, and only this file knows them. Every version stores and
 //! forwards entries that it doesn't know. Each write keeps the entries sorted. No name of a kind contains `+`.
 //!
-//! Don't add a spelling for a new fact. Give the fact a tagged field, as "Adding a field" in `CONTRIBUTING.md` describes.
-//! The list grows only by the name of a new [`Feature`], because a node has to know a peer's features before it can choose
-//! an encoding for that peer.
+//! Don't add a spelling for a new fact. `+node=` and `+cluster=` are lists of tagged fields in hexadecimal, so give the fact
+//! a field in [`NodeFacts`] or [`ClusterVersion`].
 
 use std::time::Duration;
+
+use smallvec::SmallVec;
 
 use crate::cluster::consensus::lease::{Origin, Setting};
 use crate::cluster::deploys::format::SwitchStage;
 use crate::cluster::deploys::kinds::KindIdTable;
 use crate::cluster::deploys::requirements::Requirement;
+use crate::cluster::deploys::version::ClusterVersion;
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::labels::Labels;
 use crate::cluster::membership::loopback::Loopback;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
+use crate::cluster::membership::node_facts::NodeFacts;
 use crate::cluster::membership::silent_members::Presence;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::Snapshot;
@@ -36,12 +39,14 @@ const LABELS: &str = "+labels=";
 const UNBALANCED: &str = "+unbalanced=";
 const OWN_LEASE: &str = "+own-lease=";
 const LOOPBACK: &str = "+loopback=";
+const NODE: &str = "+node=";
 const SILENT: &str = "+silent";
 const LEASE: &str = "+lease=";
 const FORMAT: &str = "+format=";
 const KINDS: &str = "+kinds=";
 const LOSSES: &str = "+losses=";
 const REQUIRES: &str = "+requires=";
+const CLUSTER: &str = "+cluster=";
 
 /// The entities are left out if the entries would exceed this many bytes, because gossip limits a node's description.
 const SERVICES_LEN_MAX: usize = 3072;
@@ -67,6 +72,8 @@ pub struct Announcement {
     pub own_lease: Option<Duration>,
     /// The interface on which it listens itself at its advertised address.
     pub loopback: Option<Loopback>,
+    /// Its release and its choices.
+    pub facts: Option<NodeFacts>,
 }
 
 impl Announcement {
@@ -79,6 +86,7 @@ impl Announcement {
         services.extend(self.marks.into_iter().map(Mark::service));
         services.extend(self.own_lease.map(|length| format!("{OWN_LEASE}{}", length.as_nanos())));
         services.extend(self.loopback.map(Loopback::service));
+        services.extend(self.facts.map(|facts| format!("{NODE}{}", to_hex(&facts.encode()))));
         if !self.labels.0.is_empty() {
             services.push(format!("{LABELS}{}", self.labels.0.join(",")));
         }
@@ -138,6 +146,11 @@ impl NodeInfo {
     /// The loopback interface on which the node itself listens at its advertised address, if it announces one.
     pub fn listens_on(&self) -> Option<Loopback> {
         u64::from_str_radix(self.value(LOOPBACK)?, 16).ok().map(Loopback)
+    }
+
+    /// The node's release and its choices. `None` for a node before 0.2.0.
+    pub fn facts(&self) -> Option<NodeFacts> {
+        NodeFacts::decode(&from_hex(self.value(NODE)?)?)
     }
 
     pub(crate) fn hosts_worker(&self, kind: &str) -> bool {
@@ -332,6 +345,20 @@ impl Snapshot {
         let stages = [SwitchStage::Closed, SwitchStage::Done];
         stages.into_iter().find(|stage| stage.name() == recorded).unwrap_or_default()
     }
+
+    /// The cluster's version.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        let record = self.members.first().and_then(|first| from_hex(first.info.value(CLUSTER)?));
+        record.and_then(|list| ClusterVersion::decode(&list)).unwrap_or(ClusterVersion::UNRAISED)
+    }
+}
+
+impl ClusterVersion {
+    /// Records the version on the first member, and removes any other record.
+    pub fn record_in(self, members: &mut [Member]) {
+        let record = (self != Self::UNRAISED).then(|| to_hex(&self.encode()));
+        record_on_first(members.iter_mut().map(|member| &mut member.info), CLUSTER, record.as_deref());
+    }
 }
 
 impl SwitchStage {
@@ -446,6 +473,14 @@ fn record_on_first<'a>(
 /// Gossip sends each entry after two bytes with its length.
 fn sent_len<'a>(entries: impl Iterator<Item = &'a String>) -> usize {
     entries.map(|entry| entry.len() + 2).sum()
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn from_hex(text: &str) -> Option<SmallVec<[u8; 64]>> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
 fn parse_nanos(text: &str) -> Option<Duration> {

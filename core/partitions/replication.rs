@@ -38,6 +38,7 @@ pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedRepl
 
 pub use super::identity::LogPosition;
 use crate::cluster::placement::snapshot::Mode;
+use crate::cluster::replication::quorum_floor::GroupFloor;
 pub use crate::cluster::replication::replica_set::{
     Change, CopyReport, CopyState, LossNotAccepted, PartitionState, PrimaryReport, Record, ReplicaId,
     SealProgress,
@@ -48,8 +49,8 @@ pub use crate::cluster::replication::replica_set::{
 pub struct Config {
     /// Guarantee of an acknowledgement.
     pub mode: Mode,
-    /// No change of the replica set lowers the write quorum below this [floor](crate::cluster::replication::quorum_floor). Default 1.
-    pub floor: u32,
+    /// No change of the replica set lowers the write quorum below this [floor](crate::cluster::replication::quorum_floor). Default: none.
+    pub floor: GroupFloor,
     /// Maximum number of unacknowledged entries in flight to one replica. Default 4,096.
     pub window_entries: u64,
     /// Maximum number of entries that wait for W replicas. Further ones are rejected. The limit bounds the entries that
@@ -84,7 +85,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             mode: Mode::Sync,
-            floor: 1,
+            floor: GroupFloor::NONE,
             window_entries: 4096,
             pending_entries_max: 16_384,
             join_lag_entries: 1024,

@@ -145,6 +145,7 @@ async fn start_node(
     let mut settings =
         adapt(settings(&config, addresses, hooks, connect, secrets.cookies(), strategies, hosted_code));
     settings.hidden_feature = application.hidden_feature;
+    settings.coordinator.release = application.release;
 
     let replicated_kinds = worker_state::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;

@@ -49,6 +49,8 @@ impl Config {
             } else {
                 Format::NEWEST
             },
+            upgrade: self.upgrade,
+            chosen_mode: (self.is_given("mode") || self.consistency.is_available()).then_some(self.mode),
             create: self.create,
             rebalance: self.rebalance,
             crash_proof: self.crash_proof,

@@ -7,6 +7,7 @@ use tumen_actors::platform;
 use tumen_core::NodeName;
 use tumen_core::assignment::strategies;
 use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::membership::sides::SplitPolicy;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::sorting::SharedSort;
 
@@ -36,6 +37,10 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     validator.check_name(&mut values);
     validator.read_secrets(&mut values);
     validator.choose_listen_address(&mut values);
+
+    if values.consistency.is_some_and(SplitPolicy::is_available) {
+        values.mode.get_or_insert(Mode::Async);
+    }
 
     let has_lease = values.lease.is_some();
     let mut config = values.complete(validator.origins.clone());

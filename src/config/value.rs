@@ -8,7 +8,9 @@ use tumen_actors::transport::tls::TlsMode;
 use tumen_core::cluster::membership::labels::Labels;
 use tumen_core::cluster::membership::member::Zone;
 use tumen_core::cluster::membership::sides::SplitPolicy;
-use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::placement::coordinator::{
+    CrashDetection, CreatePolicy, RebalancePolicy, UpgradePolicy,
+};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::names::registry::conflict::ConflictPolicy;
 use tumen_core::partitioner::Partitioner;
@@ -154,6 +156,7 @@ macro_rules! words {
 words! {
     CreatePolicy, "auto|manual" { Auto = "auto", Manual = "manual", }
     RebalancePolicy, "auto|manual" { Auto = "auto", Manual = "manual", }
+    UpgradePolicy, "auto|manual" { Auto = "auto", Manual = "manual", }
     CrashDetection, "loopback|always|never" { Loopback = "loopback", Always = "always", Never = "never", }
     SplitPolicy, "majority|available" { Majority = "majority", Available = "available", }
     ConflictPolicy, "oldest|newest" { Oldest = "oldest", Newest = "newest", }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
 use tumen_actors::opaque::Opaque;
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::partitions::request::MessageId;
 
@@ -35,6 +36,8 @@ pub(crate) struct Application {
     /// True if the node sends messages as it would in a cluster with members that have no movable ids, for a test.
     pub(crate) always_sends_paths: bool,
     pub(crate) hidden_feature: Option<Feature>,
+    /// The release that the node announces.
+    pub(crate) release: Release,
     pub(crate) providers: Providers,
     /// See [`PerNode::runs_twice`](tumen_actors::entities::PerNode::runs_twice).
     pub(crate) runs_handlers_twice: bool,
@@ -64,6 +67,7 @@ impl Application {
             limits_of_methods: Vec::new(),
             always_sends_paths: false,
             hidden_feature: None,
+            release: Release::CURRENT,
             providers: Providers::new(),
             runs_handlers_twice: false,
             problems: Vec::new(),

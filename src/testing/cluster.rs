@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
 use tumen_actors::store::SimulatedDisk;
 use tumen_core::cluster::deploys::format::Format;
-use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::wire::stable_hash;
 use tumen_core::{NodeName, Version};
 use tumen_lab::network::{ALL_NODES, NetworkConditions, SimulatedNetwork};
@@ -223,7 +223,7 @@ impl TestClusterBuilder {
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
     /// # async fn f<Cart: tumen::methods::Register>() -> Result<()> {
-    /// let cluster = TestCluster::new(3).start(|node| node.mode(Mode::Strong).register::<Cart>()).await;
+    /// let cluster = TestCluster::new(3).start(|node| node.register::<Cart>()).await;
     /// # Ok(()) }
     /// ```
     ///
@@ -591,7 +591,6 @@ impl TestCluster {
         };
 
         let builder = Node::builder("test", name).partitions(8);
-        let builder = if self.saboteur.is_some() { builder } else { builder.mode(Mode::Sync) };
         let builder = if self.is_fleet {
             builder.join([ALL_NODES]).bootstrap_expect(founders as u32)
         } else {

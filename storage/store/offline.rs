@@ -15,7 +15,7 @@ use tumen_core::ids::{Boot, NodeName, StoreId};
 use super::preview::Preview;
 use super::{
     Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, Keyspace, NODE_KEY, NodeRecord, Pages, PreviousExit,
-    Store, TABLE_FILES_FORMAT, disk, record, rollback,
+    RAISED_FORMAT, Store, disk, record, rollback,
 };
 
 const SPACES: [Keyspace; 6] = [
@@ -73,7 +73,7 @@ impl StoreCopy {
             boot: Boot(0),
             clean: false,
         });
-        if node.format > TABLE_FILES_FORMAT {
+        if node.format > RAISED_FORMAT {
             return Err(io::Error::other("a newer version of tumen wrote this directory; use that one"));
         }
         let journals =

@@ -1,5 +1,6 @@
 //! The switch of formats: which format a cluster begins with, and that the switch is final.
 
+use tumen::cluster::UpgradePolicy;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Format, SplitPolicy};
@@ -32,7 +33,7 @@ async fn the_old_format_stays_until_the_switch_and_never_returns() {
     let cluster = TestCluster::new(3).seed(1).start(|node| register(node.initial_format(2), KINDS)).await;
     let mut sums = Sums::default();
     sums.add_and_check(&cluster.any_node(), KINDS).await;
-    cluster.deploy(|node| register(node, KINDS));
+    cluster.deploy(|node| register(node.upgrade(UpgradePolicy::Manual), KINDS));
     cluster.rolling_restart().await;
     assert_format(&cluster, 0..3, Format::Named);
 

@@ -16,7 +16,7 @@ const PARTITION: PartitionId = PartitionId::user(0);
 const WITNESS: usize = 4;
 
 fn setup(node: Builder) -> Builder {
-    let node = node.partitions(1).mode(Mode::Strong).rebuild_after(5 * SECOND).set("health_interval", "1s");
+    let node = node.partitions(1).rebuild_after(5 * SECOND).set("health_interval", "1s");
     register(node, &[Kind::Credits])
 }
 
@@ -121,23 +121,57 @@ async fn an_operator_lowers_the_floor_and_health_names_the_single_replica() {
 }
 
 #[tokio::test]
-async fn sync_has_a_floor_if_an_operator_sets_one_or_a_kind_is_strong() {
-    for kinds in [&[][..], &[Kind::Ledger]] {
+async fn the_last_of_three_nodes_never_acknowledges_alone_in_a_mode_that_waits_for_replicas() {
+    for (mode, kinds) in [(Mode::Strong, &[][..]), (Mode::Sync, &[]), (Mode::Async, &[Kind::Ledger])] {
         let cluster = TestCluster::new(3)
             .seed(1)
             .disks()
-            .start(move |node| register(setup(node).mode(Mode::Sync), kinds))
+            .start(move |node| register(setup(node).mode(mode), kinds))
             .await;
         let node = cluster.node(2);
-        if kinds.is_empty() {
-            assert_eq!(node.admin().min_replicas(), 1);
-            assert_fails(node.admin().set_min_replicas(Some(3)).await, "expected 1 to 2");
-            assert_fails(node.admin().set_min_replicas(Some(0)).await, "expected 1 to 2");
-            node.admin().set_min_replicas(Some(2)).await.unwrap();
-        }
+        assert_eq!(node.admin().min_replicas(), 2);
+        assert_fails(node.admin().set_min_replicas(Some(3)).await, "expected 1 to 2");
+        assert_fails(node.admin().set_min_replicas(Some(0)).await, "expected 1 to 2");
+
         stop_quickly(&cluster, 0).await;
         stop_quickly(&cluster, 1).await;
-        write(&cluster, 1).await.unwrap_err();
+        let kind = kinds.first().copied().unwrap_or(Kind::Credits);
+        add(&node, kind, 1, 1).await.unwrap_err();
+
+        // The stopped nodes are no longer members by then.
+        sleep(120 * SECOND).await;
+        add(&node, kind, 1, 1).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn one_of_two_nodes_writes_alone_unless_an_operator_sets_a_floor() {
+    let cluster = TestCluster::new(2).seed(1).disks().start(|node| setup(node).replication(3)).await;
+    assert_eq!(cluster.any_node().admin().min_replicas(), 1);
+    for number in 0..2 {
+        stop_quickly(&cluster, number).await;
+        assert_eq!(write(&cluster, 1).await.unwrap(), number as u64 + 1);
+        cluster.restart_all().await;
+    }
+
+    cluster.any_node().admin().set_min_replicas(Some(2)).await.unwrap();
+    stop_quickly(&cluster, 0).await;
+    write(&cluster, 1).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_node_that_stays_away_lowers_the_floor_only_if_it_has_stopped_gracefully() {
+    for is_orderly in [true, false] {
+        let cluster = with_witnesses().await;
+        if is_orderly {
+            stop_quickly(&cluster, 0).await;
+        } else {
+            cluster.kill(0).await;
+        }
+        sleep(120 * SECOND).await;
+
+        stop_quickly(&cluster, 1).await;
+        assert_eq!(write(&cluster, 1).await.is_ok(), is_orderly);
     }
 }
 

@@ -9,7 +9,7 @@ use tumen_core::cluster::consensus::requests::ClusterRequest;
 use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::Greeting;
-use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 
 use crate::maintenance_timer;
 use crate::node::parts::NodeParts;
@@ -28,13 +28,35 @@ pub(crate) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     let refused_before = known.refuses_older_nodes();
     known.handle_snapshot(snapshot);
     let begins_switch = !refused_before && known.refuses_older_nodes();
-    if begins_switch || !Requirement::recorded_in(snapshot).is_empty() {
+    let version = snapshot.cluster_version();
+    let has_new_version = previous.is_none_or(|previous| previous.cluster_version() != version);
+    if begins_switch || has_new_version || !Requirement::recorded_in(snapshot).is_empty() {
         for peer in parts.members.sessions().up() {
             disconnect_if_older(parts, &peer);
         }
     }
     if previous.is_some_and(|previous| !previous.has_tables()) && snapshot.has_tables() {
         tracing::info!(target: LOG_TARGET, format = %snapshot.format(), version = %snapshot.version, "data format switched");
+    }
+    if let Some(previous) = previous {
+        log_raise(previous, snapshot);
+    }
+}
+
+fn log_raise(previous: &Snapshot, snapshot: &Snapshot) {
+    let before = previous.cluster_version();
+    let after = snapshot.cluster_version();
+    let becomes_strong =
+        previous.users().spec.mode == Mode::Async && snapshot.users().spec.mode == Mode::Strong;
+    if after.is_raising() && becomes_strong {
+        tracing::info!(
+            "the mode changes from async to strong, the default of tumen {}, so that a failover loses no acknowledged \
+             write; `tumen cluster set mode async` changes it back",
+            after.oldest_admitted
+        );
+    }
+    if after.release > before.release {
+        tracing::info!("cluster version raised to {}; nodes of older versions are rejected", after.release);
     }
 }
 

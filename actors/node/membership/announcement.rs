@@ -1,9 +1,12 @@
 //! What this node announces to the others: its kinds, its features, and how it was started.
 
 use tumen_core::cluster::deploys::format::Format;
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::Announcement;
+use tumen_core::cluster::membership::node_facts::NodeFacts;
 use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::placement::coordinator;
 use tumen_core::cluster::placement::snapshot::Mode;
 
 use crate::calls::{Kinds, WorkerKind};
@@ -30,6 +33,7 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         (Mark::Projects, serves && entities.iter().any(|kind| !kind.projections.is_empty())),
     ];
 
+    let coordinator::Config { release, upgrade, chosen_mode, .. } = settings.coordinator;
     Announcement {
         workers: kinds.iter().map(|kind| kind.name.clone()).collect(),
         children: children.iter().cloned().collect(),
@@ -40,5 +44,6 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         labels: settings.labels.clone(),
         own_lease: settings.own_lease,
         loopback: settings.listens_on,
+        facts: (release >= Release::V0_2_0).then_some(NodeFacts { release, upgrade, chosen_mode }),
     }
 }

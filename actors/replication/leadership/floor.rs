@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::cluster::replication::quorum_floor::Floor;
+use tumen_core::cluster::replication::quorum_floor::{Floor, GroupFloor};
 use tumen_core::ids::GroupId;
 
 use crate::replication::local_node::LocalNode;
@@ -16,7 +16,7 @@ use crate::replication::replica_table::ReplicaTable;
 /// The operator's orders, and the floors that follow from them under the newest snapshot.
 struct FloorState {
     orders: Floor,
-    by_group: SortedMap<GroupId, u32>,
+    by_group: SortedMap<GroupId, GroupFloor>,
 }
 
 impl Default for FloorState {
@@ -36,7 +36,7 @@ impl FloorState {
     /// Computes the floors for a snapshot.
     fn update(&mut self, snapshot: &Snapshot, replicas: &ReplicaTable) {
         let groups = snapshot.groups.iter().map(|group| (group.id, self.orders.in_group(snapshot, group.id)));
-        let by_group: SortedMap<GroupId, u32> = groups.collect();
+        let by_group: SortedMap<GroupId, GroupFloor> = groups.collect();
         if self.by_group != by_group {
             self.by_group = by_group;
             replicas.all().iter().for_each(|replica| self.apply_to(replica));

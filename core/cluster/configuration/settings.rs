@@ -10,6 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::configuration::Configuration;
 use crate::cluster::placement::snapshot::{GroupSpec, Mode};
 use crate::ids::GroupId;
 use crate::partitioner::Partitioner;
@@ -148,6 +149,12 @@ impl Lowered {
     /// Key of the cluster's configuration that holds these guarantees, as JSON.
     pub const KEY: &'static str = ConfigKey::Lowered.name();
 
+    /// Reads the record from the cluster's configuration. A later version may write further fields, which are ignored.
+    pub fn of(configuration: &Configuration) -> Self {
+        let entry = configuration.get(Self::KEY);
+        entry.and_then(|entry| serde_json::from_str(entry.value.as_str()).ok()).unwrap_or_default()
+    }
+
     /// Returns the lowered guarantees after `setting` replaces its current value in `in_force`.
     #[must_use]
     pub fn after(self, in_force: &GroupSpec, setting: &ClusterSetting) -> Self {
@@ -162,6 +169,11 @@ impl Lowered {
             ClusterSetting::Strategy(_) => self,
         }
     }
+}
+
+/// Returns whether an operator has lowered the mode, or has confirmed `async`.
+pub(crate) fn operator_chose_mode(configuration: &Configuration) -> bool {
+    Lowered::of(configuration).mode.is_some() || configuration.get(ConfigKey::AsyncChosen.name()).is_some()
 }
 
 /// Settings that the whole cluster shares, as a node was started with them. `None`: the node was started without this

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! Each node stores the snapshot, so the rule also applies after a restart of all nodes. Caller nodes store nothing,
-//! and are exempt.
+//! and are exempt. The [cluster's version](super::version) keeps older nodes out in the same way, caller nodes included.
 
+use crate::cluster::deploys::release::Release;
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::greeting::{Greeting, SettingMismatch};
 use crate::cluster::membership::member::{Member, NodeInfo};
@@ -63,11 +64,21 @@ impl Requirement {
     }
 }
 
+/// Why a node is too old for a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unmet {
+    /// The cluster's version was raised to this release.
+    Version(Release),
+    /// The cluster has data that the node would misread.
+    Data(Requirement),
+}
+
 /// The requirements that are in force under one snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requirements {
     cluster: ClusterId,
     version: Version,
+    oldest_admitted: Release,
     in_force: Vec<Requirement>,
 }
 
@@ -76,17 +87,21 @@ impl Requirements {
     pub fn of(snapshot: &Snapshot) -> Self {
         let mut in_force = Requirement::recorded_in(snapshot);
         in_force.retain(|requirement| requirement.obstacle(&snapshot.members).is_none());
-        Self { cluster: snapshot.cluster, version: snapshot.version, in_force }
+        let oldest_admitted = snapshot.cluster_version().oldest_admitted;
+        Self { cluster: snapshot.cluster, version: snapshot.version, oldest_admitted, in_force }
     }
 
     /// Returns a requirement that keeps this node from joining.
-    pub fn unmet_by(&self, node: &NodeInfo) -> Option<Requirement> {
-        self.in_force.iter().copied().find(|requirement| requirement.excludes(node))
+    pub fn unmet_by(&self, node: &NodeInfo) -> Option<Unmet> {
+        if node.release() < self.oldest_admitted {
+            return Some(Unmet::Version(self.oldest_admitted));
+        }
+        self.in_force.iter().copied().find(|requirement| requirement.excludes(node)).map(Unmet::Data)
     }
 
     /// Returns a requirement that keeps this peer from connecting. A member of a newer snapshot passes: the data may have been
     /// deleted while this node was away.
-    pub fn unmet_by_peer(&self, peer: &Greeting) -> Option<Requirement> {
+    pub fn unmet_by_peer(&self, peer: &Greeting) -> Option<Unmet> {
         let is_ahead =
             peer.member_of.as_ref().is_some_and(|it| it.id == self.cluster && it.version > self.version);
         if is_ahead { None } else { self.unmet_by(&peer.info) }
@@ -97,15 +112,28 @@ impl Greeting {
     /// Returns why the sender rejects an older peer. The reason is phrased as a mismatch of settings, because every
     /// version logs those.
     pub(crate) fn unmet_requirement(&self, theirs: &Self) -> Option<SettingMismatch> {
-        let Requirement { release, data, .. } = self.requirements.as_ref()?.unmet_by_peer(theirs)?;
-        self.would_be_joined_by(theirs).then(|| SettingMismatch {
-            setting: "the version of tumen".to_owned(),
-            ours: format!("{release} or later"),
-            theirs: format!(
-                "older (the cluster has {data}, which {} would misread; start it with tumen {release} or later, or \
-                 remove that data first)",
-                theirs.info.name()
+        let unmet = self.requirements.as_ref()?.unmet_by_peer(theirs)?;
+        if !self.would_be_joined_by(theirs) {
+            return None;
+        }
+
+        let name = theirs.info.name();
+        let (ours, theirs) = match unmet {
+            Unmet::Version(release) => (
+                format!("{release} or later"),
+                format!(
+                    "older (the cluster's version was raised to {release}, and can't go back; start {name} with tumen \
+                     {release} or later)"
+                ),
             ),
-        })
+            Unmet::Data(Requirement { release, data, .. }) => (
+                format!("{release} or later"),
+                format!(
+                    "older (the cluster has {data}, which {name} would misread; start it with tumen {release} or later, \
+                     or remove that data first)"
+                ),
+            ),
+        };
+        Some(SettingMismatch { setting: "the version of tumen".to_owned(), ours, theirs })
     }
 }

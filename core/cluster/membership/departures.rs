@@ -103,6 +103,16 @@ impl Departures {
     }
 }
 
+impl Departure {
+    /// Returns whether the node isn't expected back, such as a pod without a disk.
+    pub(crate) const fn is_for_good(self) -> bool {
+        match self {
+            Self::Drain { leave } => leave,
+            Self::Stop { grace } => grace.is_zero(),
+        }
+    }
+}
+
 /// The reserved key of a node's departure.
 pub fn key(node: &NodeName) -> Key {
     Key::new(&format!("{}{node}", ConfigKey::Departure.name()))

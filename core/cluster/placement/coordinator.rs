@@ -22,7 +22,7 @@
 //! | Which nodes are members? | `KnownNodes`, `Probes`, `Silence`, `Window` and `DepartureTracker`, combined in `members` |
 //! | Where do replicas go, and which one leads? | `Strategies`, `further_replicas`, `Primaries`, `RebalanceFollowUp` |
 //! | May a partition move yet? | `FirstMove`, `Grantor`, `PendingDraft`, `LateReleases` |
-//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `KindRecords` |
+//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `VersionRaise`, `KindRecords` |
 //! | What is being committed? | `Proposals` |
 
 mod ask_error;
@@ -50,7 +50,8 @@ use self::changes::lease_change::LeaseChange;
 pub use self::changes::losses::LossOutcome;
 use self::changes::losses::PendingLosses;
 use self::changes::setting_change::SettingChange;
-pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
+use self::changes::version_raise::VersionRaise;
+pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy, UpgradePolicy};
 use self::leadership::Leadership;
 use self::members::departure_tracker::DepartureTracker;
 pub use self::members::known_nodes::{Departure, WindowConfig};
@@ -166,6 +167,7 @@ pub struct Coordinator {
     setting_change: SettingChange,
     lease_change: LeaseChange,
     format_switch: FormatSwitch,
+    version_raise: VersionRaise,
     kinds: KindRecords,
     /// The requirements for the next snapshot, if they have changed.
     next_requirements: Option<Vec<Requirement>>,
@@ -211,6 +213,7 @@ impl Coordinator {
             setting_change: SettingChange::default(),
             lease_change,
             format_switch: FormatSwitch::default(),
+            version_raise: VersionRaise::default(),
             kinds: KindRecords::default(),
             next_requirements: None,
             creation_requested: false,
@@ -386,6 +389,7 @@ impl Coordinator {
         self.setting_change.clear();
         self.lease_change.forget_request();
         self.format_switch.forget_request();
+        self.version_raise.forget_request();
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
@@ -432,6 +436,7 @@ impl Coordinator {
             self.lease_change.handle_snapshot(now.moment, &snapshot, self.grantor.setting());
             self.setting_change.handle_snapshot(&snapshot);
             self.format_switch.handle_snapshot(now.moment, &snapshot);
+            self.version_raise.handle_snapshot(&snapshot);
         }
 
         self.decide(now)
@@ -476,6 +481,7 @@ impl Coordinator {
         self.setting_change.clear();
         self.lease_change.forget_request();
         self.format_switch.forget_request();
+        self.version_raise.forget_request();
         self.proposals.pause_until(now.moment + PLANNING_PAUSE);
         self.proposals.record_error(error.to_string());
         (self.decide(now), error)

@@ -22,11 +22,11 @@ use crate::time::UnixMillis;
 pub enum Mode {
     /// The primary has applied the write. If the primary is lost, so are the writes that it has not yet sent
     /// to a replica.
-    #[default]
     Async,
     /// A majority of the replicas, including the primary, has the write.
     Sync,
     /// A majority of the replicas has logged the write. Each replica whose node has a disk has persisted it.
+    #[default]
     Strong,
 }
 

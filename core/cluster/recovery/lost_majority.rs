@@ -245,6 +245,7 @@ impl ControlState {
 
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
         previous_snapshot.switch_stage().record_in(&mut members);
+        previous_snapshot.cluster_version().record_in(&mut members);
         Requirement::record_in(&Requirement::recorded_in(previous_snapshot), &mut members);
         if let Some(lease) = lease::Setting::recorded_in(previous_snapshot) {
             lease.record_in(&mut members);

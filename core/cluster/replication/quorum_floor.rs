@@ -1,17 +1,21 @@
 //! The minimum write quorum, called the *floor* in the code, like Kafka's `min.insync.replicas`. No failure and no stop
 //! of a node takes a partition's write quorum below it: the partition stalls instead.
 //!
+//! By default, the floor follows from a partition's size: it is 2 once the partition has had three replicas, and otherwise
+//! 1. A partition's `high` is that record, and its write quorum never falls below half of `high`. So the default floor only
+//! has to keep `high` at three, until the cluster shrinks for good. An operator's setting replaces the default.
+//!
 //! The floor only forbids changes of the replica set. So a partition that has not reached it yet, as on the first node of a
 //! cluster or after an accepted loss, writes to the replicas that it has.
 
 use crate::cluster::configuration::settings::InvalidSetting;
 use crate::cluster::configuration::{Configuration, Json, Key};
 use crate::cluster::membership::departures::Departures;
-use crate::cluster::membership::member::Member;
+use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::Departure;
 use crate::cluster::placement::snapshot::{Mode, Snapshot};
-use crate::ids::GroupId;
+use crate::ids::{Boot, GroupId, NodeName};
 use crate::reserved::ConfigKey;
 
 /// Name of the setting.
@@ -20,6 +24,44 @@ pub const SETTING: &str = "min-replicas";
 pub const DEFAULT: &str = "default";
 /// The reserved key of the setting.
 const KEY: &str = ConfigKey::MinReplicas.name();
+
+/// The smallest number of replicas that can lose one and still keep each write on two.
+pub(super) const REDUNDANT_SIZE: u32 = 3;
+
+/// The floor in the partitions of one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct GroupFloor {
+    /// No change takes a write quorum below this number.
+    pub quorum: u32,
+    /// What becomes of the record that a partition has had three replicas.
+    pub size: SizeRule,
+}
+
+/// What becomes of a partition's `high` while that is three.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum SizeRule {
+    /// It falls with each replica that is retired.
+    Free,
+    /// It stays, so that each write needs two replicas.
+    Keep,
+    /// It falls to the number of replicas that are left, because the cluster shrinks for good.
+    Lower,
+}
+
+impl GroupFloor {
+    /// The floor that forbids nothing.
+    pub const NONE: Self = Self::at(1);
+
+    /// The floor that an operator has set.
+    pub const fn at(quorum: u32) -> Self {
+        Self { quorum, size: SizeRule::Free }
+    }
+
+    /// Returns the number of replicas to which `high` may fall, if the cluster is set to this `replication`.
+    pub(crate) fn wanted_size(self, replication: u32) -> u32 {
+        if self.size == SizeRule::Lower { replication.min(REDUNDANT_SIZE - 1) } else { replication }
+    }
+}
 
 /// The operator's settings and commands that determine the floor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,26 +88,63 @@ impl Floor {
     }
 
     /// The floor in a group's partitions.
-    pub fn in_group(&self, snapshot: &Snapshot, id: GroupId) -> u32 {
-        let Some(group) = snapshot.group(id) else { return 1 };
+    pub fn in_group(&self, snapshot: &Snapshot, id: GroupId) -> GroupFloor {
+        let Some(group) = snapshot.group(id) else { return GroupFloor::NONE };
         // The names have no settings of their own. They must not stall where the operator lets the data continue.
         let replication = group.spec.replication.min(snapshot.users().spec.replication);
         let mode = if id == GroupId::Users { strictest_mode(snapshot) } else { snapshot.users().spec.mode };
-        let wanted = match mode {
-            Mode::Async => 1,
-            Mode::Strong if replication >= 3 => self.setting.unwrap_or(2),
-            Mode::Sync | Mode::Strong => self.setting.unwrap_or(1),
+        if mode == Mode::Async {
+            return GroupFloor::NONE;
+        }
+
+        match self.setting {
+            Some(wanted) => {
+                let reachable = self.after_scale_down(snapshot).unwrap_or(u32::MAX);
+                GroupFloor::at(wanted.min(majority_of(replication)).min(reachable).max(1))
+            }
+            None if replication < REDUNDANT_SIZE => GroupFloor::NONE,
+            None if self.shrinks(snapshot) => GroupFloor { quorum: 1, size: SizeRule::Lower },
+            None => GroupFloor { quorum: 1, size: SizeRule::Keep },
+        }
+    }
+
+    /// The minimum write quorum of the users' partitions, as operators see it.
+    pub fn in_force(&self, snapshot: &Snapshot) -> u32 {
+        let floor = self.in_group(snapshot, GroupId::Users);
+        let has_had_three = snapshot.users().assignments.iter().any(|it| it.high >= REDUNDANT_SIZE);
+        if floor.size == SizeRule::Keep && has_had_three { majority_of(REDUNDANT_SIZE) } else { floor.quorum }
+    }
+
+    /// Returns whether nodes give up their replicas for good, and fewer than three others stay. A node that has crashed
+    /// doesn't count, and neither does a stopped node while it is still a member.
+    fn shrinks(&self, snapshot: &Snapshot) -> bool {
+        let leaves = |member: &Member| self.departures.get(member.id()).is_some_and(Departure::is_for_good);
+        let staying = snapshot.members.iter().filter(|member| member.info.weight > 0 && !leaves(member));
+        if staying.clone().count() as u32 >= REDUNDANT_SIZE {
+            return false;
+        }
+
+        let gives_up = |member: &Member| match member.info.weight {
+            0 => is_counted(snapshot, member.name()),
+            _ => leaves(member),
         };
-        wanted.min(majority_of(replication)).min(self.after_scale_down(snapshot).unwrap_or(u32::MAX)).max(1)
+        // A node that has stopped with its disk never said that it leaves. Its absence must not let one node write alone.
+        let do_two_serve = staying.filter(|member| member.status == Status::Up).count() >= 2;
+        let has_left = |(node, _, how): (&NodeName, Boot, Departure)| {
+            let is_final = how.is_for_good() || (do_two_serve && matches!(how, Departure::Stop { .. }));
+            is_final && snapshot.member(node.as_str()).is_none() && is_counted(snapshot, node)
+        };
+        snapshot.members.iter().any(gives_up) || self.departures.iter().any(has_left)
     }
 
     /// The highest write quorum of the nodes that stay, while an operator removes others. Missing members are expected back.
     fn after_scale_down(&self, snapshot: &Snapshot) -> Option<u32> {
         let leaves =
             |member: &Member| self.departures.get(member.id()) == Some(Departure::Drain { leave: true });
-        let holds = |member: &Member| snapshot.partitions().any(|(_, it)| it.is_in_sync(member.name()));
-        let is_scaling_down =
-            snapshot.members.iter().any(|it| leaves(it) && (it.info.weight > 0 || holds(it)));
+        let is_scaling_down = snapshot
+            .members
+            .iter()
+            .any(|it| leaves(it) && (it.info.weight > 0 || is_counted(snapshot, it.name())));
         let staying = snapshot.members.iter().filter(|member| member.info.weight > 0 && !leaves(member));
         is_scaling_down.then(|| majority_of(staying.count() as u32))
     }
@@ -119,6 +198,10 @@ pub fn value(setting: Option<u32>) -> Json {
 pub(crate) fn strictest_mode(snapshot: &Snapshot) -> Mode {
     let has_strong_kind = snapshot.members.iter().any(|member| member.info.shows(Mark::StrongKind));
     if has_strong_kind { Mode::Strong } else { snapshot.users().spec.mode }
+}
+
+fn is_counted(snapshot: &Snapshot, node: &NodeName) -> bool {
+    snapshot.partitions().any(|(_, assignment)| assignment.is_in_sync(node))
 }
 
 const fn majority_of(replicas: u32) -> u32 {

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::report::{CopyReport, CopyState, PartitionState, PrimaryReport};
 pub use self::seal_progress::{LossNotAccepted, SealProgress};
+use super::quorum_floor::{GroupFloor, REDUNDANT_SIZE, SizeRule};
 use crate::ids::{Epoch, NodeName, Revision, StoreId};
 
 /// One replica of a partition: a node, together with the id of the data that the node stores.
@@ -126,21 +127,26 @@ impl Record {
 
     /// The lowest write quorum that dropping missing members can reach. It is never below the seal quorum, so the partition
     /// serves with this many members.
-    pub fn lowest_write_quorum(&self, floor: u32) -> usize {
-        let floor = self.write_quorum().min(floor as usize).min(self.members.len());
+    pub fn lowest_write_quorum(&self, floor: GroupFloor) -> usize {
+        let floor = self.write_quorum().min(floor.quorum as usize).min(self.members.len());
         floor.max(self.high.div_ceil(2) as usize)
     }
 
     /// True if the change to `next` does not lower the write quorum below `floor`.
-    pub fn keeps_floor(&self, next: &Self, floor: u32) -> bool {
-        next.write_quorum() >= self.write_quorum().min(floor as usize)
+    pub fn keeps_floor(&self, next: &Self, floor: GroupFloor) -> bool {
+        next.write_quorum() >= self.write_quorum().min(floor.quorum as usize)
+    }
+
+    /// True if `floor` lets a retirement lower `high`.
+    pub fn may_retire(&self, floor: GroupFloor) -> bool {
+        floor.size != SizeRule::Keep || self.high != REDUNDANT_SIZE
     }
 
     /// The write quorums after one member, two members and so on are retired, as far as `floor` allows that.
-    pub fn quorums_after_retirements(&self, floor: u32) -> impl Iterator<Item = usize> {
+    pub fn quorums_after_retirements(&self, floor: GroupFloor) -> impl Iterator<Item = usize> {
         let retire = move |record: &Self| {
             let next = record.changed(&Change::Retire(record.members.first()?.clone())).ok()?;
-            record.keeps_floor(&next, floor).then_some(next)
+            (record.may_retire(floor) && record.keeps_floor(&next, floor)).then_some(next)
         };
         std::iter::successors(retire(self), retire).map(|record| record.write_quorum())
     }

@@ -1,5 +1,6 @@
 use super::*;
 use crate::cluster::deploys::release::Release;
+use crate::cluster::placement::coordinator::UpgradePolicy;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
 
 /// A snapshot whose members have these entries.
@@ -38,12 +39,13 @@ fn an_announcement_keeps_its_spelling() {
         labels: labels.clone(),
         own_lease: Some(Duration::from_secs(2)),
         loopback: Some(Loopback(0xab)),
+        facts: Some(NodeFacts { release: Release::V0_2_0, upgrade: UpgradePolicy::Auto, chosen_mode: None }),
     });
     Mark::LeaseRecorded.add_to(&mut info);
     assert_eq!(
         info.services.join(" "),
         "+entities=cart/user +founds +labels=gpu,ssd +lease-recorded +loopback=00000000000000ab \
-         +own-lease=2000000000 +tables +unbalanced=mail cache child:mail kv"
+         +node=0102d00700 +own-lease=2000000000 +tables +unbalanced=mail cache child:mail kv"
     );
 
     assert!(info.hosted().eq(["cache", "child:mail", "kv"]));

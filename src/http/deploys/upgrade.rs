@@ -1,8 +1,10 @@
-//! `GET /cluster/format` and `POST /cluster/upgrade`: the format of the cluster's data, and the switch to the newest one.
+//! `GET /cluster/format` and `POST /cluster/upgrade`: the cluster's data format and version, and the step to the newest ones.
 
 use axum::Json;
 use axum::extract::State;
 use tumen_core::cluster::deploys::format::{Format, SwitchStage, UPGRADE_COMMAND, older_members};
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 
 use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
@@ -17,17 +19,34 @@ pub(crate) async fn upgrade(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::ClusterUpgraded>, ErrorResponse> {
     let UpgradeOutcome { format, version, changed } = app.node.admin().upgrade_cluster().await?;
-    Ok(Json(shapes::ClusterUpgraded { format: format.number(), version: version.0, changed }))
+    let cluster_version = app.node.admin().cluster_version();
+    Ok(Json(shapes::ClusterUpgraded {
+        format: format.number(),
+        cluster_version,
+        version: version.0,
+        changed,
+    }))
 }
 
 pub(crate) fn format_of(node: &Node) -> shapes::ClusterFormat {
     let newest = Format::NEWEST.number();
     let Some(snapshot) = node.snapshot() else {
-        return shapes::ClusterFormat { format: None, newest, older_nodes: Vec::new(), advice: None };
+        return shapes::ClusterFormat {
+            format: None,
+            newest,
+            cluster_version: None,
+            older_nodes: Vec::new(),
+            advice: None,
+        };
     };
-    let older_nodes: Vec<String> = older_members(&snapshot).iter().map(ToString::to_string).collect();
+    let older = if snapshot.has_tables() {
+        snapshot.members_before(Release::CURRENT)
+    } else {
+        older_members(&snapshot)
+    };
+    let older_nodes: Vec<String> = older.iter().map(ToString::to_string).collect();
     let advice = match snapshot.switch_stage() {
-        SwitchStage::Done => None,
+        SwitchStage::Done => version_advice(&snapshot, &older_nodes),
         SwitchStage::Closed => Some(format!("the switch to format {newest} is under way")),
         SwitchStage::Open if older_nodes.is_empty() => Some(format!(
             "run `{UPGRADE_COMMAND}` to switch to format {newest}; the cluster then can't go back to tumen 0.1.1"
@@ -36,5 +55,29 @@ pub(crate) fn format_of(node: &Node) -> shapes::ClusterFormat {
             Some(format!("upgrade tumen on {}, then run `{UPGRADE_COMMAND}`", older_nodes.join(", ")))
         }
     };
-    shapes::ClusterFormat { format: Some(snapshot.format().number()), newest, older_nodes, advice }
+    let cluster_version = Some(snapshot.cluster_version().release.to_string());
+    shapes::ClusterFormat {
+        format: Some(snapshot.format().number()),
+        newest,
+        cluster_version,
+        older_nodes,
+        advice,
+    }
+}
+
+fn version_advice(snapshot: &Snapshot, older_nodes: &[String]) -> Option<String> {
+    let version = snapshot.cluster_version();
+    let current = Release::CURRENT;
+    if version.release == current {
+        None
+    } else if version.is_raising() {
+        Some(format!("the upgrade to {current} is in progress"))
+    } else if older_nodes.is_empty() {
+        Some(format!(
+            "run `{UPGRADE_COMMAND}` to raise the cluster's version to {current}; the cluster then can't go back to tumen {}",
+            version.release
+        ))
+    } else {
+        Some(format!("upgrade tumen to {current} on {}", older_nodes.join(", ")))
+    }
 }

@@ -9,10 +9,11 @@ use tumen_core::cluster::consensus::lease::{self, Origin};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::deploys::format::{Format, older_members};
 use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::deploys::version;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::replication::quorum_floor::{self, Floor};
-use tumen_core::{GroupId, NodeName, Version};
+use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
 use crate::audit;
@@ -67,7 +68,7 @@ pub struct UpgradeOutcome {
     pub format: Format,
     /// Version of the current snapshot (partition assignment).
     pub version: Version,
-    /// `false` if the cluster had this format already.
+    /// `false` if the cluster had this format and this version of tumen already.
     pub changed: bool,
 }
 
@@ -118,12 +119,12 @@ impl Admin<'_> {
     /// Returns the minimum write quorum: see [`Admin::set_min_replicas`]. It is 1 until this node knows a partition
     /// assignment.
     pub fn min_replicas(self) -> u32 {
-        self.node.snapshot().map_or(1, |snapshot| self.floor().in_group(&snapshot, GroupId::Users))
+        self.node.snapshot().map_or(1, |snapshot| self.floor().in_force(&snapshot))
     }
 
     /// Sets the minimum write quorum. If nodes fail or stop, a partition stalls instead of acknowledging writes on
-    /// fewer replicas than this. `None` restores the default, which is 2 in `strong` mode with three or more replicas,
-    /// and 1 otherwise.
+    /// fewer replicas than this. `None` restores the default, which is 2 once a partition has had three replicas,
+    /// and 1 otherwise. The default falls again when nodes leave for good.
     ///
     /// A partition that already has fewer replicas keeps running, and enforces the minimum once it has reached it. An
     /// operator can also take a partition below the minimum by lowering the replication, by draining nodes that leave
@@ -225,17 +226,24 @@ impl Admin<'_> {
         self.node.snapshot().map(|snapshot| snapshot.format())
     }
 
-    /// Switches the cluster to the newest data format, as `tumen cluster upgrade` does. Requests continue during the
-    /// switch. **The switch cannot be undone**: afterwards the cluster rejects nodes that can't read the new format.
+    /// Returns the cluster's version, such as `0.2.0`, or `None` if this node doesn't know a snapshot yet. The cluster
+    /// stores nothing that this version of tumen can't read.
+    pub fn cluster_version(self) -> Option<String> {
+        self.node.snapshot().map(|snapshot| snapshot.cluster_version().release.to_string())
+    }
+
+    /// Raises the cluster's version to that of its nodes, and switches to the newest data format, as
+    /// `tumen cluster upgrade` does. You need this only with the setting `upgrade = "manual"`. Requests continue meanwhile.
+    /// **The upgrade cannot be undone**: afterwards the cluster rejects nodes with an older version.
     ///
     /// # Errors
     /// Some nodes run an older version, or the cluster has no leader. In these cases, nothing changed. The
     /// error lists the nodes with an older version, including stopped nodes.
     ///
-    /// After [`Error::NoAnswer`], the switch may still happen. It is safe to retry the call.
+    /// After [`Error::NoAnswer`], the upgrade may still happen. It is safe to retry the call.
     pub async fn upgrade_cluster(self) -> Result<UpgradeOutcome> {
         let done = request_upgrade(self.node.cluster()).await;
-        audit::record_program_call(self.node.name(), "upgrade the cluster's data format", &done);
+        audit::record_program_call(self.node.name(), "upgrade the cluster", &done);
         done
     }
 
@@ -265,15 +273,31 @@ impl Admin<'_> {
 }
 
 async fn request_upgrade(cluster: &ClusterClient) -> Result<UpgradeOutcome> {
-    // A leader with an older version cannot read the request.
-    let older = older_members(cluster.snapshot().as_deref().ok_or(AskError::NoPlan)?);
+    let snapshot = cluster.snapshot().ok_or(AskError::NoPlan)?;
+    // An older leader either can't read the request, or knows only the switch of formats.
+    let older = if snapshot.has_tables() {
+        snapshot.members_before(Release::CURRENT)
+    } else {
+        older_members(&snapshot)
+    };
     if !older.is_empty() {
         return Err(AskError::OlderNodes(older).into());
     }
-    match cluster.request_leader(ClusterRequest::Upgrade, UPGRADE_WITHIN).await? {
-        ClusterReply::SettingApplied { version, changed } => {
-            Ok(UpgradeOutcome { format: Format::NEWEST, version, changed })
+
+    let (version, changed) = match cluster.request_leader(ClusterRequest::Upgrade, UPGRADE_WITHIN).await? {
+        ClusterReply::SettingApplied { version, changed } => (version, changed),
+        other => return Err(unexpected_response(&other)),
+    };
+
+    // The leader also responds if an older node has joined first, so the snapshot says what was reached.
+    let reached = cluster.snapshot_from(version, UPGRADE_WITHIN).await?;
+    if reached.is_at(Release::CURRENT) {
+        if !version::has_consent(cluster.runtime().configuration().view().configuration()) {
+            let (key, value) = version::consent();
+            cluster.runtime().configure_reserved(key, value, STORE_WITHIN).await?;
         }
-        other => Err(unexpected_response(&other)),
+    } else if !changed {
+        return Err(AskError::OlderNodes(reached.members_before(Release::CURRENT)).into());
     }
+    Ok(UpgradeOutcome { format: Format::NEWEST, version, changed })
 }

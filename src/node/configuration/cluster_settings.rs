@@ -13,8 +13,9 @@ use tumen_core::cluster::consensus::lease;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::coordinator::AskError;
-use tumen_core::cluster::placement::snapshot::{GroupPlan, Snapshot};
+use tumen_core::cluster::placement::snapshot::{GroupPlan, Mode, Snapshot};
 use tumen_core::partitions::replication::PartitionState;
+use tumen_core::reserved::ConfigKey;
 use tumen_core::{GroupId, PartitionId, Version};
 
 use crate::config::Config;
@@ -64,6 +65,10 @@ impl ClusterSettings {
             }
         }
 
+        if setting == ClusterSetting::Mode(Mode::Async) {
+            self.keep_async_through_upgrade().await?;
+        }
+
         let reopens_partitions = matches!(setting, ClusterSetting::Mode(_));
         let (before, after) = self.lowered_before_and_after(&setting);
         if after.mode > before.mode || after.replication > before.replication {
@@ -88,6 +93,17 @@ impl ClusterSettings {
         }
     }
 
+    /// Records the choice of `async` in a cluster whose upgrade would otherwise take that mode for the old default.
+    async fn keep_async_through_upgrade(&self) -> Result<()> {
+        if self.cluster.snapshot().is_none_or(|snapshot| snapshot.is_at(Release::V0_2_0)) {
+            return Ok(());
+        }
+        let key = Key::new(ConfigKey::AsyncChosen.name()).map_err(ConfigFailure::from)?;
+        let json = Json::new("true").map_err(ConfigFailure::from)?;
+        self.cluster.runtime().configure_reserved(key, json, STORE_WITHIN).await?;
+        Ok(())
+    }
+
     pub(crate) fn differences(&self) -> Vec<Difference> {
         self.cluster.snapshot().map(|snapshot| self.differences_to(&snapshot)).unwrap_or_default()
     }
@@ -105,10 +121,7 @@ impl ClusterSettings {
 
     /// Returns the guarantees that an operator has lowered, as far as this node knows.
     fn lowered(&self) -> Lowered {
-        let view = self.cluster.runtime().configuration().view();
-        let entry = view.configuration().get(Lowered::KEY);
-        // A later version may write further fields, which are ignored.
-        entry.and_then(|entry| serde_json::from_str(entry.value.as_str()).ok()).unwrap_or_default()
+        Lowered::of(self.cluster.runtime().configuration().view().configuration())
     }
 
     /// Returns the lowered guarantees before and after a change of this setting.

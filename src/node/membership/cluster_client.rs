@@ -63,6 +63,17 @@ impl ClusterClient {
         }
     }
 
+    /// Waits until this node knows the snapshot with this version or a later one, and returns it.
+    pub(crate) async fn snapshot_from(&self, version: Version, within: Duration) -> Result<Arc<Snapshot>> {
+        let mut snapshots = self.runtime.snapshots().subscribe();
+        let is_reached =
+            |newest: &Option<Arc<Snapshot>>| newest.as_ref().is_some_and(|it| it.version >= version);
+        if !matches!(tokio::time::timeout(within, snapshots.wait_for(is_reached)).await, Ok(Ok(_))) {
+            return Err(Error::NoAnswer);
+        }
+        self.require_snapshot()
+    }
+
     /// Returns the node's present knowledge. `None` before its first snapshot.
     pub(crate) fn view(&self) -> Option<ClusterView> {
         ClusterView::of(&self.runtime)

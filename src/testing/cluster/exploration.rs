@@ -76,7 +76,7 @@ pub struct Exploration {
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
 ///
-/// let application = |node: tumen::Builder| node.mode(Mode::Sync).register::<Counter>();
+/// let application = |node: tumen::Builder| node.register::<Counter>();
 /// tumen::testing::explore(application, async |cluster| {
 ///     let counter = cluster.client().entity::<Counter>("ann");
 ///     while counter.once_for("the first").unwrap().add(2).await.is_err() {}

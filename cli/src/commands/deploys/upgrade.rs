@@ -1,11 +1,11 @@
-//! `tumen cluster upgrade`: the switch to the newest format of the cluster's data.
+//! `tumen cluster upgrade`: raises the cluster's version, and switches to the newest data format.
 
 use tumen::http::shapes::{ClusterFormat, ClusterUpgraded};
 
 use crate::commands::client::{CliError, Client};
 use crate::commands::output::show;
 
-/// Commits the switch.
+/// Commits the upgrade.
 pub(crate) fn run(client: &Client, json: bool) -> Result<(), CliError> {
     match client.post("/cluster/upgrade", &serde_json::json!({})) {
         Ok(response) => show(&response, json, upgrade_text),
@@ -30,19 +30,22 @@ pub(crate) fn data_format(client: &Client) -> Result<Option<ClusterFormat>, CliE
     }
 }
 
-/// The format's number, with the next step if there is one. `None` before the first snapshot.
+/// The format's number and the cluster's version, with the next step if there is one. `None` before the first snapshot.
 pub(crate) fn format_text(found: &ClusterFormat) -> Option<String> {
-    let format = found.format?;
-    Some(found.advice.as_ref().map_or_else(|| format.to_string(), |advice| format!("{format}: {advice}")))
+    let format = with_version(found.format?, found.cluster_version.as_deref());
+    Some(found.advice.as_ref().map_or_else(|| format.clone(), |advice| format!("{format}: {advice}")))
+}
+
+fn with_version(format: u32, cluster_version: Option<&str>) -> String {
+    cluster_version
+        .map_or_else(|| format.to_string(), |version| format!("{format}, cluster version {version}"))
 }
 
 fn upgrade_text(done: &ClusterUpgraded) -> String {
-    let ClusterUpgraded { format, version, changed, .. } = done;
-    if *changed {
-        format!(
-            "the data format is {format} since version {version}; nodes of tumen 0.1.1 or older are rejected"
-        )
+    let format = with_version(done.format, done.cluster_version.as_deref());
+    if done.changed {
+        format!("the data format is {format}; nodes with an older version of tumen are rejected")
     } else {
-        format!("the data format is already {format}; nothing was changed (version {version})")
+        format!("the data format is already {format}; nothing was changed")
     }
 }

@@ -26,11 +26,12 @@ pub(crate) enum ClusterCommand {
     /// The settings that all nodes share.
     #[command(flatten)]
     Settings(settings::SettingsCommand),
-    /// Switch the cluster to the newest data format, after you have upgraded tumen on all nodes. This cannot be undone.
+    /// Raise the cluster's version, after you have upgraded tumen on all nodes. This cannot be undone.
     ///
-    /// Until you switch, the cluster keeps the format of tumen 0.1.1, and you can roll back to that version. Afterwards
-    /// the cluster rejects older nodes, and older versions can't open its data directories. Requests continue during
-    /// the switch. `tumen status` shows the current format.
+    /// You need this command if a node has the setting `upgrade = "manual"`. Until you run it, the cluster stores nothing
+    /// that the previous version of tumen can't read, so you can roll back. Afterwards the cluster rejects older nodes, and
+    /// older versions can't open its data directories. The command also switches to the newest data format. Requests
+    /// continue meanwhile. `tumen status` shows the cluster's version.
     ///
     /// The command fails while any member has an older version, even if that member is stopped. It is safe to run the
     /// command again.

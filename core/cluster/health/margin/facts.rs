@@ -120,7 +120,7 @@ impl Facts {
             }
 
             let replicas = holders.len().min(group.spec.replication as usize);
-            let floor = (self.floor.in_group(snapshot, group.id) as usize).min(replicas / 2 + 1);
+            let floor = (self.floor.in_group(snapshot, group.id).quorum as usize).min(replicas / 2 + 1);
             best = best.min(best_of(&holders, replicas, replicas.div_ceil(2).max(floor)));
         }
         best.min(Tolerance::MAX)

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::members::known_nodes::WindowConfig;
 use crate::cluster::consensus::lease;
 use crate::cluster::deploys::format::Format;
+use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::loopback::Loopback;
 use crate::cluster::membership::member::NodeInfo;
+use crate::cluster::placement::snapshot::Mode;
 
 /// When partitions are created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +31,17 @@ pub enum RebalancePolicy {
     #[default]
     Auto,
     /// Only on request. Lost primaries and replicas are still replaced automatically, but nothing else moves.
+    Manual,
+}
+
+/// When a cluster raises its version, after which nodes of the previous version are rejected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UpgradePolicy {
+    /// As soon as all members run the new version.
+    #[default]
+    Auto,
+    /// On request, so that the deploy can be rolled back until then.
     Manual,
 }
 
@@ -84,6 +97,12 @@ pub struct Config {
     /// Newest format in which a new cluster may start if this node is among its first members. If that is not the
     /// latest format, the node announces it with a [`Mark`](crate::cluster::membership::start_marks::Mark).
     pub initial_format: Format,
+    /// The release that this node announces. Only tests choose another one than [`Release::CURRENT`].
+    pub release: Release,
+    /// When the cluster raises its version. The node announces this, so that every leader obeys it.
+    pub upgrade: UpgradePolicy,
+    /// The mode that this node's settings choose, if they choose one. The node announces that too.
+    pub chosen_mode: Option<Mode>,
     /// When partitions are created.
     pub create: CreatePolicy,
     /// When partitions move for the sake of balance.
@@ -120,6 +139,9 @@ impl Default for Config {
         Self {
             min_nodes: 1,
             initial_format: Format::NEWEST,
+            release: Release::CURRENT,
+            upgrade: UpgradePolicy::Auto,
+            chosen_mode: None,
             create: CreatePolicy::Auto,
             rebalance: RebalancePolicy::Auto,
             crash_proof: CrashDetection::Loopback,

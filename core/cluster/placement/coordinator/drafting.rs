@@ -1,9 +1,11 @@
 //! Decides what the leader does after an event. It consults the coordinator's components in order, builds a draft of
 //! the next snapshot, waits for the releases that the draft needs, and proposes it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::ask_error::AskError;
+use super::changes::version_raise::{Situation, VersionRaise};
 use super::config::{CreatePolicy, RebalancePolicy};
 use super::members::grace::Silence;
 use super::members::{
@@ -13,14 +15,17 @@ use super::moves::pending_draft::{PendingDraft, released_partitions, still_servi
 use super::replicas::further_replicas::add_further_replicas;
 use super::replicas::replica_placement::replace_replicas;
 use super::{Action, Coordinator, Now, PLANNING_PAUSE};
+use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::{BootstrapRecord, Command};
 use crate::cluster::consensus::lease::{Setting, SnapshotId};
+use crate::cluster::deploys::format::SwitchStage;
 use crate::cluster::deploys::requirements::Requirement;
+use crate::cluster::deploys::version::ClusterVersion;
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;
 use crate::cluster::placement::draft::Draft;
-use crate::cluster::placement::snapshot::Snapshot;
+use crate::cluster::placement::snapshot::{Mode, Snapshot};
 use crate::cluster::recovery::accepted_losses::AcceptedLosses;
 use crate::ids::{NodeBoot, Term, Version};
 use crate::mark;
@@ -57,6 +62,7 @@ impl Coordinator {
                 // itself may be the isolated node.
                 Some(_) if !self.leadership.has_quorum(now.moment, self.patience()) => {}
                 Some(snapshot) => {
+                    self.prepare_raise(now.moment, &snapshot);
                     actions.extend(self.losses.propose(
                         now,
                         term,
@@ -92,6 +98,35 @@ impl Coordinator {
         self.late_releases.repeat_if_due(now, &mut self.follow_up);
     }
 
+    /// Begins the changes that the raise of the version waits for: the switch of formats, and the new default mode.
+    fn prepare_raise(&mut self, now: MonotonicTime, snapshot: &Arc<Snapshot>) {
+        let situation = Situation {
+            snapshot,
+            configuration: &self.control.configuration,
+            nodes: &self.known_nodes,
+            is_changing_setting: self.setting_change.is_under_way(),
+        };
+
+        // Neither request can be rejected, because all nodes run this release, and no setting is changing.
+        if !snapshot.has_tables() && self.version_raise.is_wanted(situation) {
+            drop(self.format_switch.request(snapshot, &self.known_nodes));
+        }
+        if self.version_raise.begin_mode_change(now, situation) {
+            drop(self.setting_change.begin(ClusterSetting::Mode(Mode::Strong), snapshot));
+        }
+    }
+
+    /// Returns the cluster's version in the snapshot that follows `snapshot` with these members.
+    fn next_version(&self, snapshot: &Snapshot, members: &[Member]) -> ClusterVersion {
+        let situation = Situation {
+            snapshot,
+            configuration: &self.control.configuration,
+            nodes: &self.known_nodes,
+            is_changing_setting: self.setting_change.is_under_way(),
+        };
+        self.version_raise.next(situation, members)
+    }
+
     fn create_partitions(&mut self, now: Now, term: Term) -> Vec<Action> {
         let Some(bootstrap) = self.control.bootstrap.clone() else { return Vec::new() };
         let wanted = self.config.create == CreatePolicy::Auto || self.creation_requested;
@@ -115,7 +150,8 @@ impl Coordinator {
         term: Term,
         unix: UnixMillis,
     ) -> Result<Snapshot, AskError> {
-        self.format_switch.record_first(bootstrap, &mut members);
+        let stage = self.format_switch.record_first(bootstrap, &mut members);
+        VersionRaise::record_first(bootstrap, stage == SwitchStage::Done, &mut members);
         self.kinds.record_first(&mut members);
         self.lease_change.record_first(bootstrap, &mut members);
 
@@ -188,6 +224,7 @@ impl Coordinator {
 
         let stage = self.format_switch.next_stage(now.moment, snapshot, &snapshot.members, &self.known_nodes);
         let switches = stage != snapshot.switch_stage();
+        let raises = self.next_version(snapshot, &snapshot.members) != snapshot.cluster_version();
         let lease =
             self.lease_change.next(now.moment, &self.grantor, snapshot, &snapshot.members, &self.known_nodes);
         let changes_lease = lease != self.grantor.setting() || Setting::recorded_in(snapshot).is_none();
@@ -196,6 +233,7 @@ impl Coordinator {
         if released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
             && !self.kinds.are_missing_in(snapshot)
             && !switches
+            && !raises
             && !changes_lease
             && self.next_requirements.is_none()
         {
@@ -484,6 +522,7 @@ impl Coordinator {
 
         let stage = self.format_switch.next_stage(now.moment, snapshot, &next.members, &self.known_nodes);
         stage.record_in(&mut next.members);
+        self.next_version(snapshot, &next.members).record_in(&mut next.members);
         let lease =
             self.lease_change.next(now.moment, &self.grantor, snapshot, &next.members, &self.known_nodes);
         lease.record_in(&mut next.members);

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use super::ask_error::AskError;
 use super::changes::losses::LossOutcome;
+use super::changes::version_raise::VersionRaise;
 use super::members::known_nodes::Departure;
 use super::replicas::strategies::Preview;
 use super::{Action, Coordinator, Now};
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::InSyncUpdate;
+use crate::cluster::deploys::release::Release;
 use crate::cluster::health::margin::{Exit, Facts};
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::replication::replica_set::{LossNotAccepted, SealProgress};
@@ -195,21 +197,30 @@ impl Coordinator {
         self.losses.take_outcomes()
     }
 
-    /// Switches the cluster to the newest format on request, unless it already uses that format.
+    /// Switches the cluster to the newest format and raises its version on request, as far as that is still necessary.
     /// [`Self::upgrade_outcome`] has the result.
     ///
     /// # Errors
-    /// A member, or a node that is about to become one, can't read that format. Nothing changed.
+    /// A member, or a node that is about to become one, is too old for the next of these steps. Nothing changed.
     pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
         self.format_switch.request(snapshot, &self.known_nodes)?;
+
+        // Members of 0.1.14 take part in the switch of formats. The requester sees that the version has stayed.
+        if snapshot.oldest_release() >= Release::CURRENT {
+            self.version_raise
+                .request(snapshot, &self.known_nodes)
+                .inspect_err(|_| self.format_switch.forget_request())?;
+        }
         Ok(self.decide(now))
     }
 
-    /// Result of a requested switch: either every serving member has applied it, or a node with an older version joined
-    /// first. `None` while the switch is in progress.
+    /// Result of a requested upgrade: either it is complete, or a node with an older version joined first. `None` while the
+    /// upgrade is in progress.
     pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
-        self.format_switch.outcome(self.control.snapshot.as_deref()?, &self.known_nodes)
+        let snapshot = self.control.snapshot.as_deref()?;
+        let switched = self.format_switch.outcome(snapshot, &self.known_nodes)?;
+        (switched.is_err() || VersionRaise::has_ended(snapshot)).then_some(switched)
     }
 }

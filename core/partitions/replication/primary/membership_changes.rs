@@ -10,6 +10,7 @@
 //! quorum without it. No change takes the write quorum below its [floor](crate::cluster::replication::quorum_floor).
 
 use super::{Action, PendingChange, Phase, Primary};
+use crate::cluster::replication::quorum_floor::GroupFloor;
 use crate::ids::NodeName;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::peer::{CatchUpStage, Peer};
@@ -53,7 +54,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Sets the floor of the write quorum, for all changes that are not requested yet.
-    pub const fn set_floor(&mut self, floor: u32) {
+    pub const fn set_floor(&mut self, floor: GroupFloor) {
         self.config.floor = floor;
     }
 
@@ -105,9 +106,10 @@ impl<E: Payload> Primary<E> {
     }
 
     /// The change that lowers the write quorum, if the partition once had more members than it has now and than the
-    /// operator wants.
+    /// operator wants or the shrinking cluster can have.
     fn lowering(&self) -> Option<Change> {
-        self.replication.filter(|replicas| self.record.lowered_high(*replicas).is_some()).map(Change::Lower)
+        let replicas = self.config.floor.wanted_size(self.replication?);
+        self.record.lowered_high(replicas).map(|_| Change::Lower(replicas))
     }
 
     /// True if this node leaves and its replica is no longer a member.
@@ -119,7 +121,7 @@ impl<E: Payload> Primary<E> {
     /// node takes its place. The member with the shortest log leaves first, because the others have to hold the log. If
     /// all nodes leave, none is retired, and any majority of them continues after the next start.
     fn member_to_retire(&self) -> Option<&ReplicaId> {
-        if self.leaving_nodes.is_empty() {
+        if self.leaving_nodes.is_empty() || !self.record.may_retire(self.config.floor) {
             return None;
         }
 
@@ -192,14 +194,17 @@ impl<E: Payload> Primary<E> {
             }
         }
 
-        let removal = |replica: ReplicaId| match self.leaving_nodes.contains(&replica.node) {
-            true => Change::Retire(replica),
-            false => Change::Drop(replica),
+        let removal = |replica: &ReplicaId, is_planned: bool| {
+            if is_planned && record.may_retire(self.config.floor) {
+                Change::Retire(replica.clone())
+            } else {
+                Change::Drop(replica.clone())
+            }
         };
-        changes.extend(gone_member.cloned().map(removal));
+        changes.extend(gone_member.map(|gone| removal(gone, self.leaving_nodes.contains(&gone.node))));
         changes.extend(self.member_to_retire().cloned().map(Change::Retire));
         if record.members.len() > self.wanted_nodes.len() {
-            changes.extend(surplus_member.cloned().map(Change::Retire));
+            changes.extend(surplus_member.map(|surplus| removal(surplus, true)));
         }
         changes
     }

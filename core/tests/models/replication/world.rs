@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use stateright::{Model, Property};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
+use tumen_core::cluster::replication::quorum_floor::GroupFloor;
 use tumen_core::ids::{Epoch, Generation, NodeName, PartitionId, StoreId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
@@ -329,7 +330,7 @@ impl World {
     pub fn config(&self) -> Config {
         Config {
             mode: self.mode,
-            floor: if self.mutant == Mutant::HasNoFloor { 1 } else { self.floor },
+            floor: GroupFloor::at(if self.mutant == Mutant::HasNoFloor { 1 } else { self.floor }),
             window_entries: 8,
             pending_entries_max: 8,
             join_lag_entries: 8,

@@ -99,7 +99,7 @@ export function showHealth({ cluster, health, loads, format }) {
   ];
   const idle = cluster.nodes.length === 1 ? "This is the only node, so no other node has a replica of its data." : format.advice ? "" : "There is nothing to do.";
   if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", idle));
-  if (format.advice) reasons.push(reason("", `The data format is still ${format.format}.`, format.advice));
+  if (format.advice) reasons.push(reason("", `The cluster has data format ${format.format} and version ${format.cluster_version}.`, format.advice));
   show("reasons", ...reasons);
 }
 

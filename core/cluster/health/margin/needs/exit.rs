@@ -8,6 +8,7 @@ use crate::SortedMap;
 use crate::cluster::health::margin::{ConsequenceKind, Facts};
 use crate::cluster::membership::member::Member;
 use crate::cluster::placement::coordinator::takers;
+use crate::cluster::replication::quorum_floor::GroupFloor;
 use crate::ids::{GroupId, NodeName};
 
 /// What the exit of a stopping node would do now.
@@ -32,7 +33,7 @@ impl Exit {
         let present: Vec<bool> = snapshot.members.iter().map(is_present).collect();
         let ends: Vec<bool> = present.iter().map(|is_present| !is_present).collect();
         let takers = takers(&snapshot.members, is_present);
-        let floors: SortedMap<GroupId, u32> = snapshot
+        let floors: SortedMap<GroupId, GroupFloor> = snapshot
             .groups
             .iter()
             .map(|group| (group.id, facts.floor.in_group(snapshot, group.id)))

@@ -194,11 +194,7 @@ impl DepartureTracker {
 
     /// Returns whether a member's replicas move to others although it may still run, because it isn't expected back.
     fn departs_for_good(&self, member: &Member) -> bool {
-        match self.get(member.id()) {
-            Some(Departure::Drain { leave }) => leave,
-            Some(Departure::Stop { grace }) => grace.is_zero(),
-            None => false,
-        }
+        self.get(member.id()).is_some_and(Departure::is_for_good)
     }
 
     /// Selects the members that hand their replicas over. If only drained nodes are left, they take over from those that

@@ -55,7 +55,7 @@ pub(crate) fn add_further_replicas(
     let floor = Floor::of(configuration);
 
     for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
-        let quorum = spec.replication.div_ceil(2).max(floor.in_group(snapshot, group.id)) as usize;
+        let quorum = spec.replication.div_ceil(2).max(floor.in_group(snapshot, group.id).quorum) as usize;
         let mut receivers = Receivers::new(members, takers(members, is_present), rows);
 
         // A partition without counted replicas has no data.

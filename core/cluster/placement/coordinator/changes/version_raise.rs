@@ -1,0 +1,175 @@
+//! Raises the [cluster's version](crate::cluster::deploys::version) once all members run this release.
+//!
+//! A cluster that has the mode `async` only because that was the default becomes `strong` between the two steps. No
+//! rollback is possible by then, and the second step is the record that the change needn't be made again.
+
+use std::time::Duration;
+
+use crate::cluster::configuration::Configuration;
+use crate::cluster::configuration::settings::operator_chose_mode;
+use crate::cluster::consensus::control::BootstrapRecord;
+use crate::cluster::consensus::lease::SnapshotId;
+use crate::cluster::deploys::release::Release;
+use crate::cluster::deploys::version::{ClusterVersion, has_consent};
+use crate::cluster::membership::member::{Member, NodeInfo};
+use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::coordinator::UpgradePolicy;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
+use crate::cluster::placement::snapshot::{Mode, Snapshot};
+use crate::ids::{Generation, NodeName};
+use crate::time::MonotonicTime;
+
+/// Time between two attempts to change the mode. An attempt fails if a partition isn't released in time, and interrupts
+/// all other partitions for a moment.
+const MODE_RETRY_EVERY: Duration = Duration::from_secs(60);
+
+/// The leader's part in raising the version.
+#[derive(Debug, Default)]
+pub(crate) struct VersionRaise {
+    /// True if an operator has asked this leader for the raise, and no snapshot has begun it.
+    is_requested: bool,
+    /// The first snapshot in which this node saw the raise that is in progress.
+    begun_in: Option<SnapshotId>,
+    /// Earliest time for the next attempt to change the mode.
+    mode_change_due: MonotonicTime,
+}
+
+/// What the decisions of a [`VersionRaise`] depend on.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) configuration: &'a Configuration,
+    pub(crate) nodes: &'a KnownNodes,
+    /// True while a change of a setting is unfinished.
+    pub(crate) is_changing_setting: bool,
+}
+
+impl VersionRaise {
+    /// Records the version on the members of a cluster's first snapshot.
+    pub(crate) fn record_first(bootstrap: &BootstrapRecord, has_tables: bool, members: &mut [Member]) {
+        // A side of a split, or a cluster with an arbiter, may continue one that an operator still wants to roll back.
+        let may_continue = bootstrap.generation != Generation::ZERO
+            || members.iter().any(|member| member.info.shows(Mark::Arbiter));
+        let waits = may_continue && members.iter().any(|member| waits_for_operator(&member.info));
+
+        if has_tables && !waits && members.iter().all(|member| is_current(&member.info)) {
+            ClusterVersion::CURRENT.record_in(members);
+        }
+    }
+
+    /// This node no longer leads in the term of the request.
+    pub(crate) const fn forget_request(&mut self) {
+        self.is_requested = false;
+    }
+
+    /// This snapshot was applied.
+    pub(crate) fn handle_snapshot(&mut self, snapshot: &Snapshot) {
+        let version = snapshot.cluster_version();
+        if version.is_raising() {
+            self.begun_in.get_or_insert(snapshot.into());
+        } else {
+            self.begun_in = None;
+        }
+
+        let has_begun = version.oldest_admitted == Release::CURRENT;
+        if has_begun || snapshot.oldest_release() < Release::CURRENT {
+            self.is_requested = false;
+        }
+    }
+
+    /// An operator requests the raise. It is rejected if a member or a connected node runs an older release.
+    pub(crate) fn request(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) -> Result<(), AskError> {
+        if snapshot.is_at(Release::CURRENT) {
+            return Ok(());
+        }
+        let older = older_nodes(snapshot, nodes);
+        if !older.is_empty() {
+            return Err(AskError::OlderNodes(older));
+        }
+
+        self.is_requested = true;
+        self.mode_change_due = MonotonicTime::ZERO;
+        Ok(())
+    }
+
+    /// Returns whether a requested raise is complete, or can't complete because an older node has joined first.
+    pub(crate) fn has_ended(snapshot: &Snapshot) -> bool {
+        snapshot.is_at(Release::CURRENT) || snapshot.oldest_release() < Release::CURRENT
+    }
+
+    /// Returns whether the raise should begin.
+    pub(crate) fn is_wanted(&self, now: Situation<'_>) -> bool {
+        let Situation { snapshot, configuration, nodes, .. } = now;
+        if snapshot.is_at(Release::CURRENT) || !older_nodes(snapshot, nodes).is_empty() {
+            return false;
+        }
+        self.is_requested
+            || has_consent(configuration)
+            || !snapshot.members.iter().any(|member| waits_for_operator(&member.info))
+    }
+
+    /// Returns whether the leader should change the mode to `strong` now. If so, the attempt counts as begun.
+    pub(crate) fn begin_mode_change(&mut self, moment: MonotonicTime, now: Situation<'_>) -> bool {
+        let is_due = moment >= self.mode_change_due && self.is_known_to_all(now) && has_old_default_mode(now);
+        if !is_due || now.is_changing_setting {
+            return false;
+        }
+        self.mode_change_due = moment + MODE_RETRY_EVERY;
+        true
+    }
+
+    /// Returns the version of the next snapshot, which has these members.
+    pub(crate) fn next(&self, now: Situation<'_>, members: &[Member]) -> ClusterVersion {
+        let version = now.snapshot.cluster_version();
+        if version.release == Release::CURRENT {
+            return version;
+        }
+        // An older node may have joined at the same moment, or have led before the others knew that they reject it.
+        if !members.iter().all(|member| is_current(&member.info)) {
+            return ClusterVersion::UNRAISED;
+        }
+
+        if !version.is_raising() {
+            let begins = now.snapshot.has_tables() && self.is_wanted(now);
+            return if begins { version.raising() } else { version };
+        }
+        let is_done = self.is_known_to_all(now) && !has_old_default_mode(now) && !now.is_changing_setting;
+        if is_done { ClusterVersion::CURRENT } else { version }
+    }
+
+    /// Returns whether a raise is in progress, and every serving member has applied its first step.
+    fn is_known_to_all(&self, now: Situation<'_>) -> bool {
+        self.begun_in.is_some_and(|first| now.nodes.all_applied(now.snapshot, first))
+    }
+}
+
+fn is_current(node: &NodeInfo) -> bool {
+    node.release() >= Release::CURRENT
+}
+
+/// A node that asks for the old format wants older nodes to be able to join.
+fn waits_for_operator(node: &NodeInfo) -> bool {
+    node.shows(Mark::FoundsOldFormat)
+        || node.facts().is_some_and(|facts| facts.upgrade == UpgradePolicy::Manual)
+}
+
+/// Returns the members, including stopped ones, and the connected nodes that run an older release.
+fn older_nodes(snapshot: &Snapshot, nodes: &KnownNodes) -> Vec<NodeName> {
+    let mut older = snapshot.members_before(Release::CURRENT);
+    let connected = nodes.present().map(|seen| &seen.info);
+    older.extend(connected.filter(|info| !is_current(info)).map(|info| info.name().clone()));
+    older.sort();
+    older.dedup();
+    older
+}
+
+/// Returns whether the mode is `async`, although neither a member's settings nor an operator ask for a weak mode.
+fn has_old_default_mode(now: Situation<'_>) -> bool {
+    let chooses_weak_mode = |member: &Member| {
+        member.info.facts().and_then(|facts| facts.chosen_mode).is_some_and(|mode| mode != Mode::Strong)
+    };
+    now.snapshot.users().spec.mode == Mode::Async
+        && !now.snapshot.members.iter().any(chooses_weak_mode)
+        && !operator_chose_mode(now.configuration)
+}
