@@ -47,5 +47,6 @@ pub use self::consensus::leader_requests::LeaderRequestError;
 pub use self::health::events::Event;
 pub use self::lifecycle::StartError;
 pub use self::membership::join_blockers::RivalCluster;
+pub use self::membership::members_store::MembersRecord;
 pub use self::recovery::recovering::{NotRecovered, Recovered, Survey};
 pub use self::runtime::{NODE_DOWN_FOR, NotReady, Runtime, Uninformed};

@@ -65,7 +65,7 @@ print_program() {
     for ((kind = 0; kind < $1; kind++)); do print_kind "$kind"; done
 
     echo '#[tokio::main] async fn main() -> tumen::Result<()> {'
-    echo 'let builder = tumen::Node::builder("kinds", "node-1").listen("127.0.0.1:0").partitions(4);'
+    echo 'let builder = tumen::Node::builder("kinds", "node-1").listen("127.0.0.1:0").memory_only(true).partitions(4);'
     for ((kind = 0; kind < $1; kind++)); do echo "let builder = builder.register::<kind_$kind::Kind>();"; done
     echo 'let node = builder.start().await?; node.ready().await?;'
     for ((kind = 0; kind < $1; kind++)); do echo "assert!(Box::pin(kind_$kind::call(&node)).await? > 0);"; done

@@ -78,7 +78,10 @@ spec:
           imagePullPolicy: IfNotPresent
           env:
             - { name: TUMEN_ARBITER, value: "kubernetes://fleet" }
-            # If the program has entities or replicated state, a takeover requires "true". That includes `tumen node`, which stores keys.
+            # Accepts that entities and replicated state, such as the keys of `tumen node`, are lost when all pods stop.
+            # Remove this line if your program has neither. It then can't gain such data unnoticed.
+            - { name: TUMEN_MEMORY_ONLY, value: "true" }
+            # If the program has such data, a takeover requires "true".
             - { name: TUMEN_ARBITER_MAY_LOSE_DATA, value: "false" }
             # Clears the two directories that the image sets.
             - { name: TUMEN_DATA_DIR, value: "" }

@@ -68,6 +68,8 @@ spec:
           env:
             - { name: TUMEN_JOIN, value: "fleet-nodes:7100" }
             - { name: TUMEN_BOOTSTRAP_EXPECT, value: "3" }
+            # All data is lost when all pods stop. fleet-arbiter.yaml keeps the children, and kubernetes.yaml keeps everything.
+            - { name: TUMEN_MEMORY_ONLY, value: "true" }
             # Clears the two directories that the image sets. Otherwise, after all pods have exited, a restarted pod would wait for
             # the previous members.
             - { name: TUMEN_DATA_DIR, value: "" }

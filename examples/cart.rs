@@ -85,7 +85,7 @@ fn application(node: tumen::Builder) -> tumen::Builder {
 async fn main() -> Result<()> {
     tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
 
-    application(Node::builder("shop", "node-1")).env().start().await?.run_until_signal().await
+    application(Node::builder("cart", "node-1")).env().start().await?.run_until_signal().await
 }
 
 #[cfg(test)]

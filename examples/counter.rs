@@ -33,7 +33,7 @@ async fn main() -> Result<()> {
     let name = args.next().unwrap_or_else(|| "node-1".into());
     let listen = args.next().unwrap_or_else(|| "127.0.0.1:7101".into());
 
-    let node = application(Node::builder("counters", name)).listen(listen).join(args).start().await?;
+    let node = application(Node::builder("counters", name)).listen(listen).join(args).env().start().await?;
     node.ready().await?;
 
     let counting = async {

@@ -57,7 +57,7 @@ async fn main() -> Result<()> {
     let node = application(Node::builder("kv-store", name))
         .listen(listen)
         .join(args)
-        .env() // TUMEN_MODE=strong TUMEN_DATA_DIR=/tmp/node-1, and every other setting
+        .env() // TUMEN_DATA_DIR, and every other setting
         .start()
         .await?;
 

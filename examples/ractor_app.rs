@@ -137,7 +137,7 @@ impl Forward<History> for Room {
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
 
-    let mut node = Node::builder("chat", "node-1")
+    let mut node = Node::builder("ractor-app", "node-1")
         .env()
         .child::<Ractor<Room>>(|c| c.receives_http::<Say>("say").receives_http::<History>("history"));
     for room in ["red", "green", "blue"] {

@@ -117,7 +117,7 @@ fn shop(node: tumen::Builder) -> tumen::Builder {
 async fn main() -> Result<()> {
     tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
 
-    shop(Node::builder("shop", "node-1").env()).start().await?.run_until_signal().await
+    shop(Node::builder("web-shop", "node-1").env()).start().await?.run_until_signal().await
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The builder of a node: its settings, its workers and its strategy.
 
 mod callbacks;
+mod default_dir;
 pub(crate) mod register;
 mod settings;
 #[cfg(feature = "testing")]
@@ -105,11 +106,11 @@ impl Node {
 
     /// Creates a builder for one of several nodes that have identical settings and no disks, such as the pods of a
     /// Deployment. The node uses its host name as its name, and listens on the port of its first seed. You must also
-    /// call [`Builder::bootstrap_expect`] or [`Builder::arbiter`].
+    /// call [`Builder::arbiter`], or [`Builder::bootstrap_expect`] and [`Builder::memory_only`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
-    /// let builder = Node::fleet("shop").join(["shop-nodes:7100"]).bootstrap_expect(3).env();
+    /// let builder = Node::fleet("shop").join(["shop-nodes:7100"]).bootstrap_expect(3).memory_only(true).env();
     /// ```
     pub fn fleet(cluster: impl Into<String>) -> Builder {
         Builder::new(cluster.into())
@@ -243,6 +244,11 @@ impl Builder {
 
     setters! {
         caller(bool) |is_caller| is_caller.show();
+        /// ```
+        /// // In a test: the node starts empty, writes no file, and disturbs no other test process.
+        /// let builder = tumen::Node::builder("shop", "node-1").listen("127.0.0.1:0").memory_only(true);
+        /// ```
+        memory_only(bool) |is_chosen| is_chosen.show();
         weight(u32) |n| n.show();
         /// ```
         /// let builder = tumen::Node::builder("shop", "node-1").partitions(12); // one for each shard of a queue

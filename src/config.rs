@@ -33,6 +33,7 @@ use crate::arbiter::ArbiterUrl;
 mod address;
 mod arbiter;
 mod check;
+mod data_location;
 mod duration;
 #[cfg(test)]
 mod input_tests;
@@ -54,6 +55,7 @@ use setting::settings_table;
 
 pub use crate::address::Address;
 pub use address::{Http, HttpSeed, Listen, Seed};
+pub(crate) use data_location::{Program, path_in_variable};
 pub use layer::{Layer, Source};
 pub(crate) use rules::cluster_value;
 #[doc(hidden)]
@@ -81,12 +83,14 @@ settings_table! {
         /// votes and stores no partitions.
         plain weight: u32 = "100" [in "0" to "1000000"];
         /// Directory for data that must survive a restart: the committed snapshots (partition assignments) and the log
-        /// of each replica. Without this directory, data survives as long as enough nodes keep running, but is lost if
-        /// all nodes stop. Two nodes must not share a directory.
+        /// of each replica. Two nodes must not share a directory. A node that can reach only its own machine uses
+        /// `data/CLUSTER/NAME` in `state_dir` by default. Any other node, and a node that listens on port 0, needs this
+        /// setting, `memory_only` or an `arbiter`.
         maybe data_dir: PathBuf;
-        /// Directory for a small file that lists the other members of the cluster. A restarted node uses this file to
-        /// find them, even without `data_dir`. Nodes may share the directory. The default is `$XDG_STATE_HOME/tumen`,
-        /// or else `~/.local/state/tumen`. The node writes no file if the operating system chose the port of `listen`.
+        /// Directory for the default data directories, and for a small file that lists the other members of the cluster.
+        /// A restarted node uses this file to find them, and to notice that its `data_dir` has changed. Nodes may share the
+        /// directory. The default is `$XDG_STATE_HOME/tumen`, or else `~/.local/state/tumen`. The node writes no such file
+        /// if the operating system chose the port of `listen`.
         maybe state_dir: PathBuf;
     }
     "Addresses" {
@@ -181,7 +185,7 @@ settings_table! {
         /// turns the pause off.
         plain failback_pause: Duration = "10s" [in "0s" to "1h"];
         /// Time for which a gracefully stopped node stays a member and keeps its replicas, so that a rolling restart
-        /// moves no data. It applies only with `data_dir`. With 0s the node leaves immediately. The default is twice
+        /// moves no data. It applies only with a data directory. With 0s the node leaves immediately. The default is twice
         /// the 30 s that orchestrators give a process to stop, which allows for both a stop and a start. The value is
         /// usually longer than `rebuild_after`, because the node has announced that it will return.
         plain rejoin_grace: Duration = "60s" [in "0s" to "24h"];
@@ -326,6 +330,13 @@ settings_table! {
         /// applies as long as any member has that setting.
         plain upgrade: UpgradePolicy = "auto";
     }
+    "Nodes without disks" {
+        /// Runs the node without a data directory, so that all data is lost when all nodes stop. Use it in tests, and
+        /// for pods without volumes. With an `arbiter`, you need it only for entities and replicated workers, of which the
+        /// arbiter keeps no copy. `caller` and the consistency `available` imply it. If `data_dir` is set too, the node uses
+        /// that directory.
+        plain memory_only: bool = "false";
+    }
     "Silent nodes" {
         /// How long a node may be frozen or disconnected and still keep its names and children. In an application
         /// without replicated state, the node also keeps its workers. Calls to these actors wait in the meantime, so
@@ -373,8 +384,7 @@ settings_table! {
         /// `tumen node`.
         plain arbiter_may_lose_data: bool = "false";
         /// Keeps a copy of the children, saved state, schedules, metadata and configuration in the arbiter. Once this
-        /// setting is `false` on all members, they erase the copy. Without a data directory, all of this data is then
-        /// lost when the last node stops.
+        /// setting is `false` on all members, they erase the copy. The nodes then need `data_dir` or `memory_only`.
         plain arbiter_copy: bool = "true";
         /// Makes a new cluster run nothing until `tumen restore` has restored a backup into it. Set it on all nodes of
         /// the new cluster. An existing cluster ignores this setting.

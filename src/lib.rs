@@ -17,11 +17,12 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<()> {
-//!     let node = Node::builder("shop", "node-1").listen("127.0.0.1:7100").register::<Counter>().start().await?;
+//!     let node = Node::builder("counter", "node-1").listen("127.0.0.1:7100").register::<Counter>().start().await?;
 //!     node.ready().await?;
 //!
 //!     // Every node of the cluster finds the one entity with this key, which handles its calls one by one.
-//!     assert_eq!(node.entity::<Counter>("user:1001").add(2).await?, 2);
+//!     let total = node.entity::<Counter>("user:1001").add(2).await?;
+//!     println!("{total}"); // 2, and 4 in the next run
 //!
 //!     node.stop().await;
 //!     Ok(())

@@ -90,7 +90,7 @@ pub(super) async fn run_commands(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
     let name = format!("node-{}", std::process::id());
-    let mut builder = Node::builder("bench", name).listen("127.0.0.1:0").partitions(1);
+    let mut builder = Node::builder("bench", name).memory_only(true).listen("127.0.0.1:0").partitions(1);
     if let Some(to) = to {
         builder = builder.join([to]);
     }

@@ -182,8 +182,11 @@ pub(super) async fn run_commands(
 ) -> Result<(), OrderError> {
     let lags = Lags::default();
     let name = format!("node-{}", std::process::id());
-    let mut builder =
-        Node::builder("bench", name).listen("127.0.0.1:0").mode(Mode::Sync).provide(lags.clone());
+    let mut builder = Node::builder("bench", name)
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .mode(Mode::Sync)
+        .provide(lags.clone());
     if let Some(to) = to {
         builder = builder.join([to]);
     }

@@ -90,8 +90,8 @@ pub(super) async fn run_commands(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
     let builder = match &to {
-        Some(to) => Node::builder("bench", "source").join([to]),
-        None => Node::builder("bench", "caller").weight(0),
+        Some(to) => Node::builder("bench", "source").memory_only(true).join([to]),
+        None => Node::builder("bench", "caller").memory_only(true).weight(0),
     };
     let builder = builder.listen("127.0.0.1:0").partitions(1).replication(1).min_nodes(2);
     let node = builder.register::<Source>().start().await?;

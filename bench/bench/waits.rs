@@ -135,7 +135,7 @@ pub(super) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
-    let builder = Node::builder("bench", format!("node-{}", std::process::id()));
+    let builder = Node::builder("bench", format!("node-{}", std::process::id())).memory_only(true);
     let builder = match to {
         Some(to) => builder.join([to]),
         None => builder.weight(0),

@@ -55,6 +55,7 @@ pub(crate) async fn run(arguments: &[&str]) -> Result {
     let deadline = Duration::from_secs_f64(peak.deadline);
 
     let builder = Node::builder("bench", format!("node-{port}"))
+        .memory_only(true)
         .listen(format!("127.0.0.1:{port}"))
         .join((port != seed).then(|| format!("127.0.0.1:{seed}")))
         .http("127.0.0.1:0")

@@ -107,6 +107,7 @@ async fn idle(actor: &str, count: usize) -> Result {
 async fn start_node(port: u16, server_port: Option<u16>) -> Result<Node> {
     let name = if server_port.is_some() { "client" } else { "server" };
     let node = Node::builder("bench", name)
+        .memory_only(true)
         .listen(format!("127.0.0.1:{port}"))
         .join(server_port.map(|port| format!("127.0.0.1:{port}")))
         .caller(server_port.is_some())

@@ -51,6 +51,7 @@ async fn start_pair(actor: &str) -> Result<(Receiver, Receiver)> {
     }
 
     let builder = Node::builder("bench", "server")
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .partitions(8)
         .replication(1)

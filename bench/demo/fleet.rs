@@ -192,6 +192,8 @@ impl Fleet {
         command.arg("--state-dir").arg(&self.dir);
         if self.disks {
             command.arg("--data-dir").arg(self.dir.join(name));
+        } else {
+            command.arg("--memory-only");
         }
 
         if let Some(threads) = self.threads {

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::{GroupId, SortedMap, names};
 
 use crate::arbiter::Arbiter;
-use crate::config::{Config, Value};
+use crate::config::{Config, Value, path_in_variable};
 use crate::error::{ChildError, Result};
 use crate::names::task_child::DeclaredTasks;
 use crate::node::children::child_kind::ChildKind;
@@ -181,8 +180,8 @@ pub(super) fn settings(
         },
         data_dir: config.data_dir.clone(),
         is_findable: config.is_findable(),
-        state_dir: config.state_dir.clone().or_else(state_dir),
-        runtime_dir: absolute_path("XDG_RUNTIME_DIR").map(|base| base.join("tumen")),
+        state_dir: config.effective_state_dir(),
+        runtime_dir: path_in_variable("XDG_RUNTIME_DIR").map(|base| base.join("tumen")),
         rejoin_grace: config.rejoin_grace,
         rebalance_children_after: config.rebalance_children_after,
         simulated_disk: None,
@@ -210,18 +209,6 @@ pub(super) fn settings(
         clock: Clock::system(),
         connect,
     }
-}
-
-/// Returns the directory for persistent state that the XDG Base Directory Specification defines, if the user has a home
-/// directory.
-fn state_dir() -> Option<PathBuf> {
-    let base =
-        absolute_path("XDG_STATE_HOME").or_else(|| Some(absolute_path("HOME")?.join(".local/state")))?;
-    Some(base.join("tumen"))
-}
-
-fn absolute_path(variable: &str) -> Option<PathBuf> {
-    std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 /// Returns the settings of the partitions. The cluster is founded with them, or they are compared with those of an existing

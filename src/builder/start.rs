@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tumen_actors::calls::{Kinds, WorkerKind};
 use tumen_actors::entities::{self, EntityKinds, PerNode};
 use tumen_actors::names::children::child::ChildKinds;
-use tumen_actors::node::Runtime;
+use tumen_actors::node::{Runtime, StartError};
 use tumen_actors::platform;
 use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
@@ -19,11 +19,12 @@ use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::sorting::CollectOrdered;
 
 use super::callbacks::CallbackGuard;
+use super::default_dir;
 use super::settings::{
     Addresses, ChildRegistrations, HostedCode, Placements, Ports, RuntimeHooks, Surroundings, connect,
     settings,
 };
-use crate::config::{Address, Config};
+use crate::config::{Address, Config, Program};
 use crate::error::{ChildError, Error, Result};
 use crate::http::{self, HttpOptions};
 use crate::node::backup::worker_state;
@@ -51,7 +52,7 @@ pub(super) fn start(
 }
 
 async fn start_node(
-    config: Config,
+    mut config: Config,
     mut kinds: Vec<WorkerKind>,
     strategies: Vec<Arc<dyn Strategy>>,
     children: ChildRegistrations,
@@ -62,14 +63,14 @@ async fn start_node(
     adapt_to_build();
     config.notes().iter().for_each(|note| tracing::warn!("{note}"));
 
-    // A simulated node reaches no real server.
-    if hooks.arbiter.is_none() && hooks.surroundings.is_none() {
+    // A simulated node reaches no real server or disk.
+    let is_simulated = hooks.surroundings.is_some();
+    if hooks.arbiter.is_none() && !is_simulated {
         hooks.arbiter = config.open_arbiter()?;
     }
     config.check_arbiter(hooks.arbiter.is_some()).map_err(|err| Error::Registration(err.into()))?;
 
-    config
-        .check_seeds(hooks.discover.is_some() || hooks.arbiter.is_some() || hooks.surroundings.is_some())?;
+    config.check_seeds(hooks.discover.is_some() || hooks.arbiter.is_some() || is_simulated)?;
     application.check()?;
     http_options.check().await?;
 
@@ -119,6 +120,11 @@ async fn start_node(
     let placements = placements(children.placements, &callback_guard)?;
 
     let secrets = Secrets::new(&config)?;
+    let replicated = kinds.iter().any(WorkerKind::is_replicated);
+    if !is_simulated {
+        config.locate_data(Program { has_arbiter: hooks.arbiter.is_some(), replicates: replicated })?;
+    }
+
     application.providers.add(|_| children.tasks);
     let resources = application.providers.create(&config.name);
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
@@ -134,12 +140,24 @@ async fn start_node(
         );
     }
 
+    let worker_names = kinds.iter().filter(|kind| !kind.runs_entities()).map(|kind| kind.name.to_string());
+    let entity_names = entity_kinds.all.iter().map(|kind| kind.name.to_string());
+    let child_names = child_types.iter().map(|one| one.kind.to_string());
+    let start = default_dir::Start {
+        address: addresses.cluster.clone(),
+        kinds: worker_names.chain(entity_names).chain(child_names).collect_set(),
+        has_seeds: !config.join.is_empty() || !config.known_nodes.is_empty() || hooks.discover.is_some(),
+    };
+    if !is_simulated {
+        config.check_previous_data_dir(&start.address)?;
+    }
+    default_dir::check_members(&config, &start).map_err(|err| with_advice(&config, err))?;
+
     let http_seeds = HttpDiscovery::new(&config, addresses.http.as_deref(), &secrets);
     let discover =
         http_discovery::combine(http_seeds.clone().map(HttpDiscovery::into_function), hooks.discover);
     let mut hooks = RuntimeHooks { discover, ..hooks };
     let listeners = std::mem::take(&mut hooks.callbacks);
-    let replicated = kinds.iter().any(WorkerKind::is_replicated);
     let resolver = children.resolver.unwrap_or_else(|| config.conflicts.into());
     let hosted_code = HostedCode { replicated, children: child_kinds, placements, resolver };
     let mut settings =
@@ -148,7 +166,8 @@ async fn start_node(
     settings.coordinator.release = application.release;
 
     let replicated_kinds = worker_state::replicated_kinds(&kinds);
-    let runtime = Runtime::start(settings, kinds).await?;
+    let runtime = Runtime::start(settings, kinds).await.map_err(|err| with_advice(&config, err))?;
+    default_dir::record(&config, &start);
     let actor_tracker = runtime.lease_guard().actor_tracker();
     actor_tracker.name_messages(application.message_names.iter().flatten().copied());
     actor_tracker.callers().set_ending_methods(&application.ending_methods);
@@ -188,6 +207,14 @@ async fn start_node(
         node.keep_server(server);
     }
     Ok(node)
+}
+
+/// Adds how to start afresh to an error that the contents of a default data directory may have caused.
+fn with_advice(config: &Config, error: StartError) -> StartError {
+    match error {
+        StartError::Store(reason) => StartError::Store(config.with_fresh_start_advice(reason)),
+        other => other,
+    }
 }
 
 /// The program chooses the profile and the features of shared dependencies, also for this crate.

@@ -1,6 +1,6 @@
 //! The rules that a node applies to a resolved configuration when it starts, for a check without a node.
 
-use super::{Config, ConfigErrors, Origin, Problem, Value, path};
+use super::{Config, ConfigErrors, Origin, Problem, Program, Value, path};
 
 impl Config {
     /// Checks what the start of `tumen node` checks before it opens a port or a store, and returns all warnings. Only for the
@@ -43,8 +43,26 @@ impl Config {
         if let Some(reason) = self.data_dir_fault() {
             refuse("data_dir", &reason);
         }
+        if let Err(errors) = self.check_data_location() {
+            problems.extend(errors.0);
+        }
 
         if problems.is_empty() { Ok(warnings) } else { Err(ConfigErrors(problems)) }
+    }
+
+    fn check_data_location(&self) -> Result<(), ConfigErrors> {
+        let mut config = self.clone();
+        // `tumen node` has a key-value store.
+        config.locate_data(Program { has_arbiter: self.arbiter.is_some(), replicates: true })?;
+
+        // A file without a name is shared by several nodes, whose previous directories are unknown.
+        if !self.is_given("name") {
+            return Ok(());
+        }
+        let bound = self.listen.0.to_string().parse();
+        let address = bound.map(|bound| self.advertised(bound));
+        let address = address.unwrap_or_else(|_| self.advertise.as_ref().unwrap_or(&self.listen.0).clone());
+        config.check_previous_data_dir(&address.to_string())
     }
 
     fn data_dir_fault(&self) -> Option<String> {

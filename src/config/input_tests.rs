@@ -279,7 +279,10 @@ fn a_check_finds_what_the_start_rejects_or_warns_of() {
         assert!(reason.contains("a.toml line 1: ") && reason.contains(cause), "{reason}");
     }
 
-    let limits = "disk_limit = '1GB'\nmemory_limit = '1GB'\nmemory_budget = '2GB'";
+    let reason = check(&format!("cookie = '{SECRET}'\nlisten = ':7100'")).unwrap_err().to_string();
+    assert!(reason.contains("no place for its data"), "{reason}");
+
+    let limits = "memory_only = true\ndisk_limit = '1GB'\nmemory_limit = '1GB'\nmemory_budget = '2GB'";
     let warnings = check(&format!("http_token = '{SECRET}'\nhttp_read_token_file = {file:?}\n{limits}"));
     let warnings = warnings.unwrap().join("\n");
     for part in

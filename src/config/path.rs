@@ -100,6 +100,15 @@ pub(super) fn stray_data_dir(dir: &Path) -> Option<PathBuf> {
     None
 }
 
+/// Returns a path as a shell command must spell it.
+pub(super) fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-@:%".contains(c)) {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 /// Returns whether a node has used this data directory.
 pub(super) fn has_data(dir: &Path) -> bool {
     [store::FILE_NAME, store::REPLICAS_FILE_NAME].iter().any(|file| dir.join(file).exists())

@@ -426,11 +426,17 @@ impl Validator {
     fn check_disk_and_memory(&mut self, config: &Config) {
         let has_grace = config.is_given("rejoin_grace") && !config.rejoin_grace.is_zero();
         for (name, is_set) in [("rejoin_grace", has_grace), ("disk_limit", config.disk_limit.is_some())] {
-            if is_set && config.data_dir.is_none() {
+            if is_set && !config.expects_data_dir() {
                 let subject = self.subject(name, None);
                 let other = self.spelling("data_dir", name);
                 self.warnings.push(Warning::NoEffect { subject, other });
             }
+        }
+
+        if config.memory_only && config.data_dir.is_some() && !config.caller {
+            let subject = self.subject("memory_only", None);
+            let other = self.spelling("data_dir", "memory_only");
+            self.notes.push(format!("{subject} has no effect, because {other} is set"));
         }
 
         if config.memory_limit.is_some() && config.memory_budget > config.memory_limit {

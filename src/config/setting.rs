@@ -120,6 +120,8 @@ macro_rules! settings_table {
             notes: Vec<String>,
             /// The settings whose ports were given without a host. Their addresses show 0.0.0.0.
             dual_stack: Vec<&'static str>,
+            /// True once the node's start has set `data_dir` to the default directory.
+            has_default_data_dir: bool,
         }
 
         /// The settings of one source. Each may be missing.
@@ -189,6 +191,7 @@ macro_rules! settings_table {
                     warnings: Vec::new(),
                     notes: Vec::new(),
                     dual_stack: Vec::new(),
+                    has_default_data_dir: false,
                 }
             }
         }

@@ -509,7 +509,10 @@ impl Node {
     /// expired.
     /// [`Error::System`]: the node was stopped, and could not store the last copy of the children in its arbiter.
     pub async fn ended(&self) -> Result<()> {
-        self.runtime().ended().await.map_or_else(|| self.stop_outcome(), |reason| Err(Error::Ended(reason)))
+        match self.runtime().ended().await {
+            Some(reason) => Err(Error::Ended(self.config().with_fresh_start_advice(reason))),
+            None => self.stop_outcome(),
+        }
     }
 
     /// Returns an error if the stop may have lost what the arbiter was to keep.

@@ -46,8 +46,11 @@ async fn thousands_of_failing_receivers_do_not_fill_a_node_of_256_mib() {
     if own_process::has_passed() {
         return;
     }
-    let builder =
-        Node::builder("backlog", "node-1").listen("127.0.0.1:0").partitions(16).memory_limit(256 << 20);
+    let builder = Node::builder("backlog", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .partitions(16)
+        .memory_limit(256 << 20);
     let node = builder.register::<User>().start().await.unwrap();
     node.ready().await.unwrap();
 

@@ -45,8 +45,11 @@ impl Hasher {
 }
 
 async fn start() -> Node {
-    let builder =
-        Node::builder("deadlines", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").partitions(1);
+    let builder = Node::builder("deadlines", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .partitions(1);
     let node = builder.register::<Report>().register::<Hasher>().start().await.unwrap();
     node.ready().await.unwrap();
     node

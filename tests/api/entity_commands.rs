@@ -57,7 +57,7 @@ impl EntityQuery<Total> for Counter {
 
 /// Starts a node without an HTTP port. Returns it with the URL of its routes in another server.
 async fn start() -> (Node, String) {
-    let builder = Node::builder("shop", "node-1").listen("127.0.0.1:0").partitions(4);
+    let builder = Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0").partitions(4);
     let builder = builder
         .entity::<Counter>(|e| e.handles_http::<Add>("add").queries_http::<Total>("total").events_http());
     let node = builder.start().await.unwrap();

@@ -33,6 +33,7 @@ async fn listeners_that_panic_or_sleep_harm_nobody() {
     let slept: Arc<Mutex<Vec<ClusterEvent>>> = Arc::default();
     let sleeper = Arc::clone(&slept);
     let node = Node::builder("events", "node-1")
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .partitions(4)
         .replication(1)

@@ -43,6 +43,7 @@ impl Handle<Wait> for Slow {
 
 fn builder(name: &str) -> tumen::Builder {
     Node::builder("gone", name)
+        .memory_only(true)
         .set("lease", tumen_harness::LEASE)
         .listen("127.0.0.1:0")
         .partitions(8)

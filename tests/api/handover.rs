@@ -65,6 +65,7 @@ impl Handle<Read> for Diary {
 
 async fn start(name: &str, join: Option<String>, min_nodes: u32) -> Node {
     let builder = Node::builder("diaries", name)
+        .memory_only(true)
         .set("lease", tumen_harness::LEASE)
         .listen("127.0.0.1:0")
         .partitions(8)

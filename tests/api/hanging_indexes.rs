@@ -46,7 +46,7 @@ impl Drop for Hanging {
 }
 
 async fn start(setup: impl FnOnce(tumen::Builder) -> tumen::Builder) -> Node {
-    let builder = Node::builder("notes", "node-1").listen("127.0.0.1:0").partitions(8);
+    let builder = Node::builder("notes", "node-1").memory_only(true).listen("127.0.0.1:0").partitions(8);
     let node = setup(builder.health_interval(Duration::from_millis(50))).start().await.unwrap();
     node.ready().await.unwrap();
     node

@@ -33,7 +33,11 @@ struct Case<'a> {
 
 fn check_both_ways(setup: impl FnOnce(tumen::Builder) -> tumen::Builder, cases: &[Case<'_>]) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let builder = Node::builder("lamps", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").partitions(2);
+    let builder = Node::builder("lamps", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .partitions(2);
     let node = runtime.block_on(setup(builder).register::<Lamp>().start()).unwrap();
     runtime.block_on(node.ready()).unwrap();
     let address = node.http_address().unwrap().to_string();

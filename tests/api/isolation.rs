@@ -38,7 +38,11 @@ impl Parser {
 
 fn start(routes: Router) -> (Runtime, Node) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(8).enable_all().build().unwrap();
-    let builder = Node::builder("web", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").partitions(2);
+    let builder = Node::builder("web", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .partitions(2);
     let builder =
         builder.set("http_connections", "32").set("lease", "5s").register::<Parser>().routes(routes);
     let node = runtime.block_on(builder.start()).unwrap();

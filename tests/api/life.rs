@@ -18,6 +18,7 @@ const TOKEN: &str = "swordfish-swordfish";
 
 fn builder(name: &str) -> tumen::Builder {
     Node::builder("life", name)
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
         .partitions(8)
@@ -109,7 +110,11 @@ async fn a_node_stops_and_another_one_starts_in_the_same_process() {
     tokio::time::timeout(PATIENCE, node.stop()).await.expect("to stop twice is the same as once");
 
     // Another node in the same process, with a token and without kv.
-    let next = Node::builder("life", "node-2").listen("127.0.0.1:0").http("127.0.0.1:0").http_token(TOKEN);
+    let next = Node::builder("life", "node-2")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .http_token(TOKEN);
     let next = next.start().await.unwrap();
     let http = next.http_address().unwrap();
     tokio::time::timeout(PATIENCE, next.ready()).await.unwrap().unwrap();

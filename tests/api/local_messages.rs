@@ -49,7 +49,7 @@ async fn a_slow_sender_does_not_hold_up_its_receiver() {
     if own_process::has_passed() {
         return;
     }
-    let builder = Node::builder("local", "node-1").listen("127.0.0.1:0").partitions(1);
+    let builder = Node::builder("local", "node-1").memory_only(true).listen("127.0.0.1:0").partitions(1);
     let node = builder.register::<InWorker>().register::<InChild>().start().await.unwrap();
     node.ready().await.unwrap();
     let worker = node.worker::<InWorker>("key");

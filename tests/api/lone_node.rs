@@ -19,7 +19,7 @@ impl Drop for Process {
 }
 
 async fn start(setup: fn(tumen::Builder) -> tumen::Builder) -> Node {
-    let builder = Node::builder("lone", "node-1").listen("127.0.0.1:0").partitions(4).kv();
+    let builder = Node::builder("lone", "node-1").memory_only(true).listen("127.0.0.1:0").partitions(4).kv();
     let builder = builder.health_interval(Duration::from_millis(50)).rebuild_after(Duration::from_secs(1));
     let node = setup(builder).start().await.unwrap();
     node.ready().await.unwrap();
@@ -69,7 +69,10 @@ async fn a_lone_node_is_healthy_unless_it_was_set_up_for_more_or_has_lost_a_memb
         "--http",
         "off",
     ]);
-    command.args(["--join", node.address()]).env("XDG_STATE_HOME", state.path()).stdout(Stdio::null());
+    command
+        .args(["--memory-only", "--join", node.address()])
+        .env("XDG_STATE_HOME", state.path())
+        .stdout(Stdio::null());
     let second = Process(command.spawn().unwrap());
     wait_for(&node, 2, Status::Degraded, &["copies_missing"]).await;
     drop(second);

@@ -192,7 +192,7 @@ async fn two_placements_with_one_name_start_no_node() {
         (["a", "a"], "placement a is registered twice"),
         (["a", "no name"], "\"no name\" has an invalid name"),
     ] {
-        let builder = Node::builder("shop", "node-1").listen("127.0.0.1:0");
+        let builder = Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0");
         let refused =
             builder.placement(names[0], First).placement(names[1], First).start().await.unwrap_err();
         assert!(refused.to_string().contains(says), "{refused}");
@@ -205,6 +205,7 @@ async fn children_and_actors_are_found_by_their_names() {
         return;
     }
     let node = Node::builder("shop", "node-1")
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .partitions(4)
         .call_deadline(Duration::from_secs(3))

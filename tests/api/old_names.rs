@@ -131,6 +131,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 fn builder() -> Builder<node::Knobs> {
     Node::builder("old-names", "node-1")
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .partitions(2)
         .replication(1)

@@ -78,6 +78,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 static NODE: LazyLock<Node> = LazyLock::new(|| {
     RUNTIME.block_on(async {
         let started = Node::builder("shop", "node-1")
+            .memory_only(true)
             .listen("127.0.0.1:0")
             .http("127.0.0.1:0")
             .partitions(16)
@@ -464,7 +465,7 @@ fn connections_are_kept_for_more_requests() {
 #[test]
 fn a_second_node_in_one_process_is_rejected() {
     assert!(NODE.not_ready().is_none());
-    let second = Node::builder("shop", "node-2").listen("127.0.0.1:0").start();
+    let second = Node::builder("shop", "node-2").memory_only(true).listen("127.0.0.1:0").start();
     let refused = RUNTIME.block_on(second).unwrap_err();
     assert!(refused.to_string().contains("this process has a node on the network already"), "{refused}");
 }
@@ -472,9 +473,12 @@ fn a_second_node_in_one_process_is_rejected() {
 #[test]
 fn a_port_in_use_is_reported_with_its_address() {
     let taken = address().to_string();
-    let refused = RUNTIME.block_on(Node::builder("shop", "node-2").listen(&taken).start()).unwrap_err();
+    let refused = RUNTIME
+        .block_on(Node::builder("shop", "node-2").memory_only(true).listen(&taken).start())
+        .unwrap_err();
     assert!(matches!(&refused, Error::Bind { address, .. } if *address == taken), "{refused}");
-    let refused = Node::builder("shop", "node-2").listen("127.0.0.1:0").http(&taken).start();
+    let refused =
+        Node::builder("shop", "node-2").memory_only(true).listen("127.0.0.1:0").http(&taken).start();
     let refused = RUNTIME.block_on(refused).unwrap_err();
     assert!(
         refused.to_string().starts_with(&format!("cannot listen on the HTTP port {taken}: ")),

@@ -76,7 +76,11 @@ async fn sensor(silent: bool) -> ActorRef<SensorMsg> {
 }
 
 fn builder(name: &str) -> tumen::Builder {
-    Node::builder("pubsub", name).set("lease", tumen_harness::LEASE).listen("127.0.0.1:0").partitions(4)
+    Node::builder("pubsub", name)
+        .memory_only(true)
+        .set("lease", tumen_harness::LEASE)
+        .listen("127.0.0.1:0")
+        .partitions(4)
 }
 
 /// The other process, with one sensor that receives prices and one that never replies.

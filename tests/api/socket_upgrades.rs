@@ -80,7 +80,11 @@ fn routes() -> Router {
 }
 
 fn start(runtime: &Runtime, setup: impl FnOnce(Builder) -> Builder) -> (Node, SocketAddr) {
-    let builder = Node::builder("web", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").partitions(1);
+    let builder = Node::builder("web", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .partitions(1);
     let builder = builder.set("lease", "5s").allow_origins(["https://shop.example"]).register::<Room>();
     let node = runtime.block_on(setup(builder.routes(routes())).start()).unwrap();
     runtime.block_on(node.ready()).unwrap();

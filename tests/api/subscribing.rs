@@ -31,7 +31,11 @@ impl Host {
 }
 
 fn builder(name: &str) -> tumen::Builder {
-    Node::builder("subscribing", name).set("lease", tumen_harness::LEASE).listen("127.0.0.1:0").partitions(1)
+    Node::builder("subscribing", name)
+        .memory_only(true)
+        .set("lease", tumen_harness::LEASE)
+        .listen("127.0.0.1:0")
+        .partitions(1)
 }
 
 #[tokio::main]

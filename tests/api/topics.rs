@@ -41,6 +41,7 @@ async fn until(is_so: impl Fn() -> bool) {
 fn run_node(join: &str) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let builder = Node::builder("topics", "node-2")
+            .memory_only(true)
             .set("lease", tumen_harness::LEASE)
             .listen("127.0.0.1:0")
             .partitions(4);
@@ -76,6 +77,7 @@ fn nodes_receive_each_others_messages_on_user_topics() {
     }
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let node = Node::builder("topics", "node-1")
+            .memory_only(true)
             .set("lease", tumen_harness::LEASE)
             .listen("127.0.0.1:0")
             .partitions(4);

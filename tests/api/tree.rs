@@ -57,7 +57,7 @@ async fn a_node_discovers_others_and_runs_in_another_supervision_tree() {
     let cluster = Cluster::start(1, Options::default().alone());
     let name = cluster.get(0, "/cluster")["name"].as_str().unwrap().to_owned();
     let address = cluster.node(0).listen.clone();
-    let guest = |called: &str| Node::builder(&name, called).listen("127.0.0.1:0").kv();
+    let guest = |called: &str| Node::builder(&name, called).memory_only(true).listen("127.0.0.1:0").kv();
 
     // The first discovery results are empty. The node waits and does not found a cluster.
     let asked = Arc::new(AtomicU32::new(0));

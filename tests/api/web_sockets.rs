@@ -79,7 +79,11 @@ fn web_sockets_need_their_token_count_as_connections_and_end_with_the_node() {
         .route("/ticks", get(async || Sse::new(stream::pending::<Result<Event, Infallible>>())));
     let guarded =
         Router::new().route("/echo", get(async |upgrade: WebSocketUpgrade| upgrade.on_upgrade(echo)));
-    let builder = Node::builder("web", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").http_token(TOKEN);
+    let builder = Node::builder("web", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .http_token(TOKEN);
     let builder = builder.set("http_connections", "16").stop_deadline(PATIENCE * 2);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(builder.routes(open).routes_for(Role::Client, guarded).start()).unwrap();
@@ -127,8 +131,11 @@ fn own_routes_are_behind_the_tls_of_the_node() {
         ["ca.crt", "node-1.crt", "node-1.key"].map(|name| dir.path().join("certs").join(name));
     let routes =
         Router::new().route("/echo", get(async |upgrade: WebSocketUpgrade| upgrade.on_upgrade(echo)));
-    let builder =
-        Node::builder("web", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").tls(&ca, cert, key);
+    let builder = Node::builder("web", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .tls(&ca, cert, key);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(builder.routes(routes).start()).unwrap();
     let http = node.http_address().unwrap();

@@ -283,7 +283,7 @@ async fn the_start_reports_an_invalid_declaration() {
     async fn idle<T>(_: TaskContext<T>) -> Result<()> {
         Ok(())
     }
-    let node = || Node::builder("shop", "node-1").listen("127.0.0.1:0");
+    let node = || Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0");
 
     assert_fails(node().singleton_task("two words", idle).start().await, "has an invalid name");
     assert_fails(

@@ -364,7 +364,7 @@ async fn impossible_orders_are_rejected() {
     assert_eq!(world.running(), 1);
     assert_eq!(job(&cluster).state, JobState::Running);
 
-    let node = || Node::builder("shop", "node-1").listen("127.0.0.1:0");
+    let node = || Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0");
     assert_fails(SINGLETON(node()).task_attempts("job", 3).start().await, "only a `scheduled_task`");
     assert_fails(HOURLY(node()).task_attempts("job", 0).start().await, "at least 1");
     assert_fails(HOURLY(node()).task_requires("job", "two words").start().await, "invalid labels");

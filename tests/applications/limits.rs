@@ -377,7 +377,7 @@ async fn the_start_reports_mistakes_in_limits() {
         fn count(&self) {}
     }
 
-    let builder = || shop(Node::builder("shop", "node-1").listen("127.0.0.1:0"));
+    let builder = || shop(Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0"));
     let one = Limit::concurrent(1);
     assert_fails(builder().start().await, r#"names the limit "db", which is not declared"#);
     assert_fails(builder().limit("db", one.per_tenant(0)).start().await, "at least one permit");

@@ -160,8 +160,13 @@ async fn the_application_gets_the_root_and_all_paths_that_tumen_leaves() {
 
 #[tokio::test]
 async fn a_route_on_a_path_of_tumen_is_rejected_at_the_start() {
-    let start =
-        |routes| Node::builder("shop", "node-1").listen("127.0.0.1:0").routes_for(Role::Read, routes).start();
+    let start = |routes| {
+        Node::builder("shop", "node-1")
+            .memory_only(true)
+            .listen("127.0.0.1:0")
+            .routes_for(Role::Read, routes)
+            .start()
+    };
     let routes =
         page("/groups/{id}").merge(page("/dashboard")).route("/events", post(add)).merge(page("/api"));
     assert_fails(start(routes).await, "itself: /dashboard, /events, /groups/{id}; move them");

@@ -19,7 +19,7 @@ class Node(Process):
     def __init__(self, cluster, number, arbiter, more_flags=""):
         self.http = f"127.0.0.1:{7990 + number}"
         flags = f"""node --cluster {cluster} --name pod-{number} --listen 127.0.0.1:{7090 + number} --http {self.http}
-            --partitions 4 --arbiter {arbiter} --arbiter-window 4s --arbiter-may-lose-data {more_flags}"""
+            --partitions 4 --arbiter {arbiter} --arbiter-window 4s --arbiter-may-lose-data --memory-only {more_flags}"""
         # Between real pods, a refused connection proves nothing.
         variables = {"TUMEN_COOKIE": "the cookie that both pods share", "TUMEN_CRASH_PROOF": "never"}
         super().__init__(f"{cluster}-{number}", [TUMEN, *flags.split()], variables)

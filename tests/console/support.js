@@ -27,7 +27,8 @@ export async function eventually(check) {
 /** Starts a program of the dev build. `child.output` collects its stdout. */
 export function start(test, program, args, variables = {}) {
   const state = mkdtempSync(`${tmpdir()}/tumen-console-`);
-  const env = { PATH, XDG_STATE_HOME: state, ...variables };
+  const storage = variables.TUMEN_DATA_DIR ? {} : { TUMEN_MEMORY_ONLY: "true" };
+  const env = { PATH, XDG_STATE_HOME: state, ...storage, ...variables };
   const child = Object.assign(spawn(`${TARGET_DIR}/debug/${program}`, args, { env, stdio: ["ignore", "pipe", "ignore"] }), { output: "" });
   const ended = once(child, "exit");
   child.stdout.on("data", (text) => (child.output += text));

@@ -160,6 +160,8 @@ pub struct Options {
     pub flags: Vec<String>,
     /// Give each node a data directory.
     pub disks: bool,
+    /// See [`Node::memory_only`].
+    pub memory_only: bool,
     /// Start each node with all others as seeds and with the number of nodes that found the cluster.
     pub bootstrap: bool,
     /// Connect the nodes through proxies that can simulate a network partition.
@@ -176,6 +178,7 @@ impl Default for Options {
             names: Vec::new(),
             flags: Vec::new(),
             disks: false,
+            memory_only: true,
             bootstrap: true,
             proxies: false,
             hosts: false,
@@ -202,6 +205,13 @@ impl Options {
     #[must_use]
     pub fn disks(mut self) -> Self {
         self.disks = true;
+        self
+    }
+
+    /// Says nothing about where the data lives, as users do by default.
+    #[must_use]
+    pub fn default_storage(mut self) -> Self {
+        self.memory_only = false;
         self
     }
 
@@ -285,6 +295,7 @@ impl Cluster {
         for (number, node) in nodes.iter_mut().enumerate() {
             node.flag(&base);
             node.lease = options.lease;
+            node.memory_only = options.memory_only;
             if let Some(proxies) = &proxies {
                 node.advertise = proxies.address(number);
                 node.flag(&["--advertise", &node.advertise.clone()]);
@@ -333,6 +344,7 @@ impl Cluster {
         let mut node = new_node(self.hosts.as_mut(), format!("node-{}", number + 1), self.dir.path());
         node.flags = self.nodes[0].flags.clone();
         node.lease = self.nodes[0].lease;
+        node.memory_only = self.options.memory_only;
         node.forget_flags(&["--bootstrap-expect", "--join", "--data-dir"]);
         if self.options.disks {
             let data = node.data_dir().to_str().unwrap().to_owned();

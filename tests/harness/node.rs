@@ -11,6 +11,8 @@ use rustix::time::clock_gettime;
 
 use super::{built, hosts, state_home, system, wait_until};
 
+/// The variable with which the nodes of tests run without a data directory.
+pub const MEMORY_ONLY: &str = "TUMEN_MEMORY_ONLY";
 /// Number of log lines printed when a test fails.
 const TAIL_LINES: usize = 60;
 
@@ -30,6 +32,8 @@ pub struct Node {
     pub envs: Vec<(String, String)>,
     /// Value of `TUMEN_LEASE`. It overrides an application's code, and flags override it.
     pub lease: Option<&'static str>,
+    /// `true` if the node runs in memory when it is given no data directory. With `false`, it gets the real default.
+    pub memory_only: bool,
     /// `true` if the name and the addresses are passed as flags.
     pub by_flags: bool,
     /// An application to run in place of `tumen node`. It gets no flags.
@@ -74,6 +78,7 @@ impl Node {
             flags: Vec::new(),
             envs: Vec::new(),
             lease: None,
+            memory_only: true,
             by_flags: true,
             program: None,
             other_version: None,
@@ -133,12 +138,22 @@ impl Node {
             command.args(&self.flags).arg("--end-with-stdin");
         }
         command.env("XDG_STATE_HOME", self.state_dir());
+        if !self.needs_memory_only() {
+            command.env_remove(MEMORY_ONLY);
+        }
         command.envs(self.lease.map(|lease| ("TUMEN_LEASE", lease)));
         command.envs(self.envs.iter().cloned()).stdin(Stdio::piped());
         command.stdout(File::create(&run.stdout).unwrap()).stderr(File::create(&run.log).unwrap());
         *self.process.lock().unwrap() = Some(command.spawn().unwrap());
         self.runs.push(run);
         self.frozen = false;
+    }
+
+    /// A node with a directory, or of an older version, would warn about the variable.
+    fn needs_memory_only(&self) -> bool {
+        let has_flag = self.flags.iter().any(|flag| flag == "--data-dir");
+        let has_variable = self.envs.iter().any(|(name, _)| name == "TUMEN_DATA_DIR");
+        self.memory_only && !has_flag && !has_variable && self.other_version.is_none()
     }
 
     /// Returns whether the process was started and is not known to have exited.
@@ -248,7 +263,7 @@ impl Node {
     }
 }
 
-/// The command `tumen` without environment variables for other nodes.
+/// The command `tumen` without environment variables for other nodes, and [isolated](isolate).
 pub fn bare() -> Command {
     without_settings(Command::new(tumen()))
 }
@@ -259,7 +274,6 @@ fn tumen() -> PathBuf {
 }
 
 fn without_settings(mut command: Command) -> Command {
-    command.env("XDG_STATE_HOME", state_home());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         let known = ["NODE_ID", "HTTP_ADDR", "KNOWN_NODES", "RUST_LOG"];
@@ -267,7 +281,14 @@ fn without_settings(mut command: Command) -> Command {
             command.env_remove(&name);
         }
     }
+    isolate(&mut command);
     command
+}
+
+/// Keeps the nodes that a command starts out of the user's home directory. Without a data directory they run in memory,
+/// unless the test removes [`MEMORY_ONLY`].
+pub fn isolate(command: &mut Command) -> &mut Command {
+    command.env("XDG_STATE_HOME", state_home()).env(MEMORY_ONLY, "true")
 }
 
 /// Prints the end of a log.

@@ -18,6 +18,7 @@ pub fn command() -> Command {
     let test = thread.name().filter(|name| name.contains("::")).expect("this is the thread of a test");
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--include-ignored", "--nocapture"]).env(IS_ALONE, "1");
+    crate::node::isolate(&mut command);
     command
 }
 

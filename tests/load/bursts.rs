@@ -18,6 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 fn builder(name: &str) -> tumen::Builder {
     Node::builder("bursts", name)
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .partitions(6)
         .min_nodes(3)

@@ -124,6 +124,7 @@ fn run_node(setup: &str) {
     let [listen, http, seed]: [String; 3] = serde_json::from_str(setup).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let builder = Node::builder("full", format!("node-{}", std::process::id()))
+        .memory_only(true)
         .join((seed != listen).then_some(seed))
         .listen(listen)
         .http(http)

@@ -39,7 +39,7 @@ impl Actor for Counter {
 }
 
 fn builder(name: &str) -> tumen::Builder {
-    Node::builder("groups", name).listen("127.0.0.1:0").partitions(4).min_nodes(2)
+    Node::builder("groups", name).memory_only(true).listen("127.0.0.1:0").partitions(4).min_nodes(2)
 }
 
 /// Sends the burst. Its requests for leases follow on the same session.

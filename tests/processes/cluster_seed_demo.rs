@@ -87,7 +87,7 @@ fn the_example_in_one_command_shows_three_nodes_that_agree() {
     let built = tumen_harness::example("partitions_demo");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/partitions_demo.sh");
     let mut command = Command::new(script);
-    command.env("XDG_STATE_HOME", tumen_harness::state_home());
+    tumen_harness::node::isolate(&mut command);
     command.args(&ports).env("PARTITIONS_DEMO", built).stdout(Stdio::piped());
     let mut script = Script(command.spawn().unwrap());
     let mut lines = BufReader::new(script.0.stdout.take().unwrap()).lines();

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
 use tumen_harness::ports;
-use tumen_harness::{PATIENCE, check, example, state_home, wait_until};
+use tumen_harness::{PATIENCE, check, example, node, wait_until};
 
 /// A node of the example with its terminal. The process terminates with the test.
 struct Terminal {
@@ -25,7 +25,7 @@ impl Terminal {
         let mut command = Command::new(built);
         command.arg(name).args(addresses).stdin(Stdio::piped()).stdout(Stdio::piped());
         // On a loaded machine a healthy node may be silent for longer than a short lease.
-        command.env("XDG_STATE_HOME", state_home()).env("TUMEN_MODE", mode).env("TUMEN_LEASE", "5s");
+        node::isolate(&mut command).env("TUMEN_MODE", mode).env("TUMEN_LEASE", "5s");
         if let Some(data) = data {
             command.env("TUMEN_DATA_DIR", data);
         }

@@ -9,7 +9,7 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tumen_harness::ports;
-use tumen_harness::{PATIENCE, example, state_home, wait_until};
+use tumen_harness::{PATIENCE, example, node, wait_until};
 
 /// A node of the example. The process terminates with the test.
 struct Drawer {
@@ -25,8 +25,8 @@ impl Drawer {
     fn start(name: &str, addresses: &[&str]) -> Self {
         let built = example("singleton");
         let mut command = Command::new(built);
+        node::isolate(&mut command);
         // On a loaded machine a healthy node may be silent for longer than a short lease.
-        command.env("XDG_STATE_HOME", state_home());
         command.arg(name).args(addresses).env("TUMEN_LEASE", "5s").stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let output = process.stdout.take().unwrap();

@@ -34,7 +34,7 @@ fn a_tenant_gets_only_its_permits_and_an_operator_changes_them() {
     }
     let dir = TempDir::new().unwrap();
     let [listen, http] = [(); 2].map(|()| ports::take());
-    let builder = Node::builder("shop", "node-1").partitions(2).register::<Customer>();
+    let builder = Node::builder("shop", "node-1").memory_only(true).partitions(2).register::<Customer>();
     let builder = builder.limit("db", Limit::concurrent(3).per_tenant(2));
     let builder =
         builder.set("listen", &listen).set("http", &http).set("state_dir", dir.path().to_str().unwrap());

@@ -29,6 +29,7 @@ mod crashing_code;
 mod damage_storm;
 mod damaged_start;
 mod dead_connections;
+mod default_storage;
 mod disaster;
 mod doctor;
 mod durability;

@@ -76,7 +76,16 @@ fn a_node_raises_its_soft_limit() {
     let mut node = Command::new("sh")
         .args(["-c", r#"ulimit -S -n 256; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
         .env("XDG_STATE_HOME", tumen_harness::state_home())
-        .args(["--name", "node-1", "--listen", &listen, "--http", &address, "--end-with-stdin"])
+        .args([
+            "--name",
+            "node-1",
+            "--listen",
+            &listen,
+            "--http",
+            &address,
+            "--memory-only",
+            "--end-with-stdin",
+        ])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -7,7 +7,7 @@ use tumen::axum::Router;
 use tumen::axum::routing::get;
 use tumen::prelude::{Context, Deserialize, Error, Handle, Message, Node, Result, Serialize, Worker};
 use tumen_harness::http::Http;
-use tumen_harness::{Cluster, Options, PATIENCE, check, own_process, ports, state_home, wait_until};
+use tumen_harness::{Cluster, Options, PATIENCE, check, own_process, ports, wait_until};
 
 /// Environment variable with the name of the node to run, which selects its program.
 const ROLE: &str = "PLACEMENT_ROLE";
@@ -83,7 +83,7 @@ impl Process {
             ("TUMEN_HTTP_ADDR", &*http),
             ("TUMEN_JOIN", join),
         ]);
-        command.env("TUMEN_CALLER", (name == "caller").to_string()).env("XDG_STATE_HOME", state_home());
+        command.env("TUMEN_CALLER", (name == "caller").to_string());
         Self { child: command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap(), listen, http }
     }
 

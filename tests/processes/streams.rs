@@ -31,7 +31,11 @@ impl Drop for Process {
 }
 
 fn builder(name: &str) -> Builder {
-    let node = Node::builder("streams", name).listen("127.0.0.1:0").partitions(2).set("lease", "5s");
+    let node = Node::builder("streams", name)
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .partitions(2)
+        .set("lease", "5s");
     node.register::<Room>().register::<Feed>()
 }
 

@@ -50,7 +50,12 @@ impl Drop for Process {
 }
 
 fn builder(name: &str) -> Builder {
-    let node = Node::builder("waits", name).listen("127.0.0.1:0").partitions(3).min_nodes(3).mode(Mode::Sync);
+    let node = Node::builder("waits", name)
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .partitions(3)
+        .min_nodes(3)
+        .mode(Mode::Sync);
     node.set("lease", "3s").register::<Order>()
 }
 

@@ -5,8 +5,10 @@
 //!                                                                              and waits for them before it founds
 //! ```
 //!
-//! The file is outside `data_dir`, so it remains when that directory is emptied.
+//! The file is outside `data_dir`, so it remains when that directory is emptied. It also records the path of `data_dir`, so that
+//! a node notices if it is started with another one.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -24,6 +26,40 @@ use crate::{private_files, store};
 
 /// The most bytes of the file that are read.
 const LEN_MAX: u64 = 1 << 20;
+const EXTENSION: &str = ".members";
+
+/// The file that an earlier start of a node has left in the state directory.
+#[derive(Clone, Debug)]
+pub struct MembersRecord {
+    /// The file's path.
+    pub path: PathBuf,
+    /// The file's contents.
+    pub contents: MembersFile,
+}
+
+impl MembersRecord {
+    /// Reads the record that the node has written while it had this address.
+    pub fn read(dir: &Path, cluster: &ClusterName, node: &NodeName, address: &str) -> Option<Self> {
+        Self::at(path(dir, cluster, node, address))
+    }
+
+    /// Reads the node's records for all addresses that it has had, sorted by path.
+    pub fn read_all(dir: &Path, cluster: &ClusterName, node: &NodeName) -> Vec<Self> {
+        let prefix = file_stem(cluster, node, "");
+        let is_own = |name: &str| name.starts_with(&prefix) && name.ends_with(EXTENSION);
+        let mut paths = BTreeSet::new();
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            if entry.file_name().to_str().is_some_and(is_own) {
+                paths.insert(entry.path());
+            }
+        }
+        paths.into_iter().filter_map(Self::at).collect()
+    }
+
+    fn at(path: PathBuf) -> Option<Self> {
+        Some(Self { contents: read(&path)?, path })
+    }
+}
 
 /// Path of a node's record, and the start options that belong into it.
 #[derive(Clone, Debug)]
@@ -76,7 +112,8 @@ impl MembersStore {
             let mut file = private_files::create(&draft)?;
             file.write_all(record.to_string().as_bytes())?;
             file.sync_all()?;
-            fs::rename(&draft, &self.path)
+            fs::rename(&draft, &self.path)?;
+            File::open(&self.dir)?.sync_all()
         })();
         if written.is_err() {
             // The draft may not exist.
@@ -89,9 +126,12 @@ impl MembersStore {
 /// Returns the path of a node's record. It contains cluster, name and address, because nodes of several clusters may share
 /// the directory.
 fn path(dir: &Path, cluster: &ClusterName, node: &NodeName, address: &str) -> PathBuf {
+    dir.join(file_stem(cluster, node, address) + EXTENSION)
+}
+
+fn file_stem(cluster: &ClusterName, node: &NodeName, address: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "+.-_@".contains(c) { c } else { '_' };
-    let name: String = format!("{cluster}+{node}+{address}").chars().map(plain).collect();
-    dir.join(name + ".members")
+    format!("{cluster}+{node}+{address}").chars().map(plain).collect()
 }
 
 /// Reads a record. `None`: the file does not exist, or cannot be read.

@@ -63,7 +63,7 @@ pub(in crate::bench) async fn run_echo_node(
     to: &str,
     commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
-    let node = Node::builder("bench", ECHO).join([to]);
+    let node = Node::builder("bench", ECHO).memory_only(true).join([to]);
     let node = start_node(node).await?;
     let transport = node.runtime().transport().clone();
     let pong = move |from: &Session, body: Bytes| {
@@ -88,7 +88,7 @@ pub(in crate::bench) async fn run_echo_node(
 pub(in crate::bench) async fn run_calling_node(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
-    let node = start_node(Node::builder("bench", "caller").weight(0)).await?;
+    let node = start_node(Node::builder("bench", "caller").memory_only(true).weight(0)).await?;
     let keys = (0..KEYS).map(|number| format!("user:{number:04}")).collect();
     let caller = CallingNode { node, keys };
     write_result(&Ok(caller.node.address()))?;

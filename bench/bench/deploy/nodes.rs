@@ -146,6 +146,7 @@ pub(in crate::bench) async fn run_commands(
 
 async fn start_node(role: Role, to: Option<String>) -> Result<Node, OrderError> {
     let mut builder = Node::builder("bench", format!("node-{}", std::process::id()))
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .replication(3)
         .caller(role == Role::Caller)

@@ -38,10 +38,13 @@ pub(in crate::bench) async fn run_commands(
 ) -> Result<(), OrderError> {
     let builder = match &to {
         Some(to) => (0..CHILDREN).fold(
-            Node::builder("bench", "actors").join([to]).child::<EchoChild>(|c| c.receives::<Echo>()),
+            Node::builder("bench", "actors")
+                .memory_only(true)
+                .join([to])
+                .child::<EchoChild>(|c| c.receives::<Echo>()),
             |builder, number| builder.singleton::<EchoChild>(number.to_string(), ()),
         ),
-        None => Node::builder("bench", "caller").weight(0),
+        None => Node::builder("bench", "caller").memory_only(true).weight(0),
     };
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
     let node = builder.worker::<EchoWorker>(|w| w.handles::<Echo>()).start().await?;

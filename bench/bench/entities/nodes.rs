@@ -156,8 +156,8 @@ pub(in crate::bench) async fn run_commands(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
     let builder = match &to {
-        Some(to) => Node::builder("bench", "entities").join([to]),
-        None => Node::builder("bench", "caller").weight(0),
+        Some(to) => Node::builder("bench", "entities").memory_only(true).join([to]),
+        None => Node::builder("bench", "caller").memory_only(true).weight(0),
     };
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
     // Both kinds stay active. With the default budget the one that comes second would be activated for each call.

@@ -189,7 +189,7 @@ pub(in crate::bench) async fn run_newcomer(
 
 /// Both nodes need the same number of partitions, otherwise the founder rejects the newcomer.
 fn builder(name: &str, partitions: u32) -> Builder {
-    let builder = Node::builder("bench", name).listen("127.0.0.1:0").partitions(partitions);
+    let builder = Node::builder("bench", name).memory_only(true).listen("127.0.0.1:0").partitions(partitions);
     builder.replication(2).rebuild_after(Duration::ZERO).kv()
 }
 

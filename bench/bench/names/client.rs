@@ -39,7 +39,7 @@ pub(in crate::bench) async fn run_commands(
 ) -> Result<(), OrderError> {
     let name = to.as_ref().map_or_else(|| "node-1".to_owned(), |_| format!("node-{}", std::process::id()));
     // Lost replicas are rebuilt immediately, because killed nodes never return here.
-    let builder = Node::builder("bench", name).listen("127.0.0.1:0").replication(3).echo();
+    let builder = Node::builder("bench", name).memory_only(true).listen("127.0.0.1:0").replication(3).echo();
     let builder = builder.rebuild_after(Duration::ZERO).shards::<Echo>(shards::SET, 0, String::new());
     let builder = match to {
         Some(to) => builder.join([to]),

@@ -69,7 +69,7 @@ pub(in crate::bench) async fn run_commands(
 ) -> Result<(), OrderError> {
     let is_subscriber = to.is_some();
     let name = to.as_ref().map_or_else(|| "node-1".to_owned(), |_| format!("node-{}", std::process::id()));
-    let builder = Node::builder("bench", name).listen("127.0.0.1:0").partitions(1);
+    let builder = Node::builder("bench", name).memory_only(true).listen("127.0.0.1:0").partitions(1);
     let builder = match to {
         Some(to) => builder.join([to]),
         None => builder,

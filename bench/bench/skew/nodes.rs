@@ -126,6 +126,7 @@ pub(in crate::bench) async fn run_commands(
 /// The name and `rebalance_by_load` come from the environment.
 async fn start_node(role: Role, to: Option<String>) -> Result<Node, OrderError> {
     let mut builder = Node::builder("bench", "node")
+        .memory_only(true)
         .listen("127.0.0.1:0")
         .partitions(PARTITIONS)
         .replication(2)

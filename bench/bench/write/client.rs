@@ -29,7 +29,13 @@ pub(in crate::bench) async fn run_commands(
     to: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
-    let node = Node::builder("bench", "client").listen("127.0.0.1:0").join([to]).weight(0).env().kv();
+    let node = Node::builder("bench", "client")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .join([to])
+        .weight(0)
+        .env()
+        .kv();
     let node = node.start().await?;
     let keys = (0..KEYS).map(|number| Bytes::from(format!("user:{number:05}"))).collect();
     let writer = Writer { node, keys };

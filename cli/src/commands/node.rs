@@ -97,7 +97,12 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
         Ok(node) => node,
         Err(error) => {
             print_error(&error.to_string());
-            return ExitCode::FAILURE;
+            // As for an invalid setting, a restart would not help.
+            return if matches!(error, tumen::Error::Config(_)) {
+                ExitCode::from(2)
+            } else {
+                ExitCode::FAILURE
+            };
         }
     };
 

@@ -98,7 +98,11 @@ fn only_clients_that_vanish_or_read_nothing_are_closed() {
     run("nft", "add table ip cut { chain input { type filter hook input priority 0; }; }");
     let routes =
         Router::new().route("/room/events/{name}", get(events)).route("/room/socket/{name}", get(web_socket));
-    let builder = Node::builder("web", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").routes(routes);
+    let builder = Node::builder("web", "node-1")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http("127.0.0.1:0")
+        .routes(routes);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(builder.start()).unwrap();
     let http = node.http_address().unwrap();
