@@ -405,8 +405,9 @@ fn secrets_come_from_files_and_are_never_shown() {
 
 #[test]
 fn valid_but_unusual_settings_give_a_warning() {
-    let config =
-        resolved([flags("--name n --cookie short --bootstrap-expect 2 --partitions 4 --rejoin-grace 5s")]);
+    let config = resolved([flags(
+        "--name n --cookie short --bootstrap-expect 2 --partitions 4 --rejoin-grace 5s --memory-only true",
+    )]);
     assert_eq!(
         warnings(&config),
         [
