@@ -149,11 +149,11 @@ impl Node {
         self.frozen = false;
     }
 
-    /// A node with a directory, or of an older version, would warn about the variable.
+    /// A node with a directory would warn about the variable.
     fn needs_memory_only(&self) -> bool {
         let has_flag = self.flags.iter().any(|flag| flag == "--data-dir");
         let has_variable = self.envs.iter().any(|(name, _)| name == "TUMEN_DATA_DIR");
-        self.memory_only && !has_flag && !has_variable && self.other_version.is_none()
+        self.memory_only && !has_flag && !has_variable
     }
 
     /// Returns whether the process was started and is not known to have exited.
