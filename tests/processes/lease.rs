@@ -1,12 +1,11 @@
 //! The lease of a running cluster: changes under load, joins, restarts of all nodes, and upgrades from an older version.
 
-use std::path::{Path, PathBuf};
-
 use serde_json::Value as Json;
 use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 
 use crate::history::{self, Load};
+use crate::upgrade::{Program, replace, start_old};
 
 fn options() -> Options {
     Options::default().disks().automatic_lease().flags(&["--mode", "sync", "--partitions", "8"])
@@ -113,80 +112,11 @@ fn a_restart_of_all_nodes_keeps_the_lease_unless_all_have_a_new_one() {
     serving_log::check(&cluster);
 }
 
-fn start_old(old: &Path, options: Options) -> Cluster {
-    let mut cluster = Cluster::prepare(3, options);
-    (0..3).for_each(|number| cluster.node_mut(number).other_version = Some(old.to_owned()));
-    cluster.start_all();
-    cluster.wait_until_settled();
-    cluster
-}
-
-/// Restarts a node with this version, or with another one.
-fn replace(cluster: &mut Cluster, number: usize, other_version: Option<&PathBuf>) {
-    cluster.terminate(number);
-    cluster.node_mut(number).other_version = other_version.cloned();
-    cluster.launch(number);
-    cluster.wait_until_settled();
-}
-
-#[test]
-#[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn a_rolling_upgrade_keeps_the_previous_default_and_can_be_taken_back() {
-    let old = tumen_harness::old_program();
-    under_load(&mut start_old(&old, options()), |cluster| {
-        for number in 0..2 {
-            replace(cluster, number, None);
-            assert_eq!(cluster.get(number, "/cluster/lease")["length_ms"], 1500);
-            for asked in [number, 2] {
-                assert_has(&tumen(cluster, asked, "cluster set lease auto").unwrap_err(), "older_nodes");
-            }
-        }
-        assert_has(&tumen(cluster, 0, "status").unwrap(), "1.5s, fixed until tumen is upgraded on node-3");
-        replace(cluster, 2, None);
-        wait_for_lease(cluster, 1500, "inherited");
-        restart_all(cluster);
-        wait_for_lease(cluster, 1500, "inherited");
-        assert_has(
-            &tumen(cluster, 0, "doctor").unwrap_or_else(|text| text),
-            "`tumen cluster set lease auto`",
-        );
-        set_lease(cluster, 0, "auto");
-        wait_for_automatic(cluster);
-
-        set_lease(cluster, 0, "1.5s");
-        (0..3).for_each(|number| replace(cluster, number, Some(&old)));
-    });
-}
-
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn an_upgrade_keeps_a_lease_that_a_user_has_set() {
-    let old = tumen_harness::old_program();
-    under_load(&mut start_old(&old, options().flags(&["--lease", "2s"])), |cluster| {
-        (0..3).for_each(|number| replace(cluster, number, None));
+    under_load(&mut start_old(options().flags(&["--lease", "2s"])), |cluster| {
+        (0..3).for_each(|number| replace(cluster, number, Program::New(&[])));
         wait_for_lease(cluster, 2000, "set");
-    });
-}
-
-#[test]
-#[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn an_upgrade_of_all_nodes_at_once_keeps_the_previous_default() {
-    let old = tumen_harness::old_program();
-    under_load(&mut start_old(&old, options()), |cluster| {
-        (0..3).for_each(|number| cluster.node_mut(number).other_version = None);
-        restart_all(cluster);
-        wait_for_lease(cluster, 1500, "inherited");
-    });
-}
-
-#[test]
-#[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn an_automatic_lease_has_the_previous_default_beside_an_older_node() {
-    let old = tumen_harness::old_program();
-    under_load(&mut Cluster::start(3, options()), |cluster| {
-        replace(cluster, 2, Some(&old));
-        assert_eq!(cluster.get(0, "/cluster/lease")["length_ms"], 1500);
-        replace(cluster, 2, None);
-        wait_for_automatic(cluster);
     });
 }

@@ -85,6 +85,7 @@ mod table_files;
 mod telemetry;
 mod trees;
 mod troubled_actors;
+mod upgrade;
 mod views;
 mod waits;
 mod watched;

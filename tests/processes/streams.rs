@@ -6,7 +6,7 @@ mod application;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
@@ -101,27 +101,4 @@ fn lost_readers_leave_their_room_and_a_stalled_one_delays_no_stop() {
     runtime.block_on(node.stop());
     assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
     assert_eq!(staying.find(|line| line.starts_with("event:")).unwrap(), "event: failed");
-}
-
-#[test]
-#[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn streams_are_rejected_beside_an_older_node() {
-    if own_process::has_passed() {
-        return;
-    }
-    let runtime = Runtime::new().unwrap();
-    let cookie = "the-cookie-of-this-test-cluster";
-    let node = runtime.block_on(builder("new").kv().cookie(cookie).start()).unwrap();
-    runtime.block_on(node.ready()).unwrap();
-
-    let state = tempfile::tempdir().unwrap();
-    let mut command = Command::new(tumen_harness::old_program());
-    command.args("node --cluster streams --name old --listen 127.0.0.1:0 --http off --lease 5s".split(' '));
-    command.args(["--join", node.address()]).env("XDG_STATE_HOME", state.path()).env("TUMEN_COOKIE", cookie);
-    let _old = Process(command.stdout(Stdio::null()).spawn().unwrap());
-    wait_until(|| node.snapshot().unwrap().members.len() == 2);
-
-    let refusal = runtime.block_on(async { node.entity::<Room>("a").join().await }).unwrap_err();
-    assert!(refusal.to_string().contains("these are older: old"), "{refusal}");
-    assert_eq!(refusal.changed(), Some(false));
 }

@@ -1,6 +1,5 @@
 //! Children that own children, on real processes.
 
-use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 
 use serde_json::json;
@@ -152,40 +151,4 @@ fn a_large_tree_ends_with_its_owner() {
     run(&cluster, &["children", "stop", "team"]);
     wait_for_players(&cluster, 0);
     eprintln!("{count} children started in {started_in:?}, and ended in {:?}", begun.elapsed() - started_in);
-}
-
-#[test]
-#[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn owned_children_are_rejected_beside_an_older_node_and_stored_ones_are_kept() {
-    // The nodes run this test too, without the variable, and don't return from here.
-    let mut cluster = start_application(run_node);
-    let old = tumen_harness::old_program().display().to_string();
-    call(&cluster, "/begin").unwrap();
-    hire(&cluster, 0, 20).unwrap();
-    let program = cluster.dir().join("old");
-    let line =
-        format!("#!/bin/sh\nexec '{old}' node --end-with-stdin --cluster teams --partitions 4 --lease 3s\n");
-    std::fs::write(&program, line).unwrap();
-    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
-    cluster.terminate(2);
-    let new = cluster.node_mut(2).program.replace(program);
-    cluster.launch(2);
-    cluster.wait_until_balanced();
-
-    let reason = hire(&cluster, 20, 21).unwrap_err();
-    assert!(reason.contains(&format!("{} run an older version", cluster.node(2).name)), "{reason}");
-    eprintln!("{reason}");
-    hire(&cluster, 0, 20).unwrap();
-    for name in ["left", "right"] {
-        call(&cluster, &format!("/children/player/{name}/crash")).unwrap();
-    }
-    wait_for_players(&cluster, 23);
-    run(&cluster, &["children", "stop", "team"]);
-
-    cluster.terminate(2);
-    cluster.node_mut(2).program = new;
-    cluster.launch(2);
-    wait_for_players(&cluster, 0);
-    wait_until("trees are accepted again", PATIENCE, || call(&cluster, "/begin"));
-    wait_for_players(&cluster, 3);
 }

@@ -58,8 +58,7 @@ async fn a_new_cluster_begins_at_this_version_and_rejects_an_older_node() {
         let number = cluster.add_node().await;
         sleep(10 * SECOND).await;
         assert_eq!(cluster.node(0).snapshot().unwrap().members.len(), 3);
-        let (_, seeds) = HttpClient::at(&cluster, number).send("GET /cluster/seeds", "").await;
-        assert!(seeds.contains("start node-3 with tumen 0.2.0 or later"), "{seeds}");
+        assert!(cluster.node(number).snapshot().is_none());
     }
 }
 

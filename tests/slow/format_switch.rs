@@ -107,7 +107,10 @@ async fn routes_and_metrics_remind_of_the_switch_while_the_cluster_is_healthy() 
         ("GET /health/cluster", r#""reasons":[]"#),
         ("POST /cluster/upgrade", r#""changed":true"#),
         ("POST /cluster/upgrade", r#""changed":false"#),
-        ("GET /cluster/format", r#"{"format":3,"newest":3,"older_nodes":[],"advice":null}"#),
+        (
+            "GET /cluster/format",
+            r#"{"format":3,"newest":3,"older_nodes":[],"advice":null,"cluster_version":"0.2.0"}"#,
+        ),
         ("GET /metrics", "\ntumen_data_format 3\n"),
     ] {
         let (status, body) = http.send(request, "").await;

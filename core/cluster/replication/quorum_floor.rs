@@ -14,7 +14,7 @@ use crate::cluster::membership::departures::Departures;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::Departure;
-use crate::cluster::placement::snapshot::{Mode, Snapshot};
+use crate::cluster::placement::snapshot::{Assignment, Mode, Snapshot};
 use crate::ids::{Boot, GroupId, NodeName};
 use crate::reserved::ConfigKey;
 
@@ -111,7 +111,9 @@ impl Floor {
     /// The minimum write quorum of the users' partitions, as operators see it.
     pub fn in_force(&self, snapshot: &Snapshot) -> u32 {
         let floor = self.in_group(snapshot, GroupId::Users);
-        let has_had_three = snapshot.users().assignments.iter().any(|it| it.high >= REDUNDANT_SIZE);
+        // Only the voters know `high` between two snapshots, so the assigned replicas count too.
+        let size = |assignment: &Assignment| assignment.high.max(assignment.copies.len() as u32);
+        let has_had_three = snapshot.users().assignments.iter().any(|it| size(it) >= REDUNDANT_SIZE);
         if floor.size == SizeRule::Keep && has_had_three { majority_of(REDUNDANT_SIZE) } else { floor.quorum }
     }
 

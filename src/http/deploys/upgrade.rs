@@ -49,7 +49,7 @@ pub(crate) fn format_of(node: &Node) -> shapes::ClusterFormat {
         SwitchStage::Done => version_advice(&snapshot, &older_nodes),
         SwitchStage::Closed => Some(format!("the switch to format {newest} is under way")),
         SwitchStage::Open if older_nodes.is_empty() => Some(format!(
-            "run `{UPGRADE_COMMAND}` to switch to format {newest}; the cluster then can't go back to tumen 0.1.1"
+            "run `{UPGRADE_COMMAND}` to switch to format {newest}; the cluster then can't go back to an older version of tumen"
         )),
         SwitchStage::Open => {
             Some(format!("upgrade tumen on {}, then run `{UPGRADE_COMMAND}`", older_nodes.join(", ")))

@@ -11,14 +11,14 @@ pub struct ClusterFormat {
     pub format: Option<u32>,
     /// The newest format that the responding node supports.
     pub newest: u32,
-    /// The cluster's version, such as `0.2.0`. The cluster stores nothing that this version of tumen can't read. `null`
-    /// before the first snapshot.
-    #[serde(default)]
-    pub cluster_version: Option<String>,
     /// The members, including stopped ones, that are too old for the next step of the upgrade.
     pub older_nodes: Vec<String>,
     /// Human-readable advice on the next step towards the newest format and version. `null` if no step is needed.
     pub advice: Option<String>,
+    /// The cluster's version, such as `0.2.0`. The cluster stores nothing that this version of tumen can't read. `null`
+    /// before the first snapshot.
+    #[serde(default)]
+    pub cluster_version: Option<String>,
 }
 
 /// Response to `POST /cluster/upgrade`. The request is idempotent.

@@ -25,7 +25,7 @@ pub(crate) enum SettingsCommand {
     ///
     /// min-replicas: the smallest number of replicas that must have a write. If nodes fail or stop, a partition stalls
     /// instead of acknowledging writes on fewer replicas. The value ranges from 1 to a majority of the replicas.
-    /// `default` means 2 in `strong` mode with three or more replicas, and 1 otherwise. Nodes have no flag for this
+    /// `default` means 2 once a partition has had three replicas, and 1 otherwise. Nodes have no flag for this
     /// setting.
     ///
     /// strategy: placement strategy for the replicas.

@@ -1,8 +1,13 @@
 use std::time::Duration;
 
 use super::*;
+use crate::cluster::deploys::version::ClusterVersion;
+use crate::cluster::membership::member::{Announcement, Status};
+use crate::cluster::membership::node_facts::NodeFacts;
+use crate::cluster::placement::coordinator::UpgradePolicy;
 use crate::ids::{Boot, GroupId, NodeBoot};
 use crate::partitioner::Partitioner;
+use crate::partitions::test_snapshots::{boot, test_snapshot};
 
 fn greeting(node: &str, boot: u64) -> Greeting {
     let spec = GroupSpec {
@@ -243,4 +248,20 @@ fn after_the_switch_an_older_node_is_rejected_unless_its_cluster_is_the_one_that
     newer.info.services.push(Feature::Tables.service());
     assert_eq!(switched(3).check_peer(&newer), Ok(()));
     assert_eq!(switched(3).replicated_kinds(), newer.replicated_kinds());
+}
+
+#[test]
+fn a_cluster_that_raises_its_version_tells_an_older_node_how_to_join() {
+    let mut snapshot =
+        test_snapshot(1, &[(boot("a", 1), Status::Up)], &[(GroupId::Users, vec![(vec![0], 1)])]);
+    ClusterVersion::UNRAISED.raising().record_in(&mut snapshot.members);
+    let member = Greeting { requirements: Some(Requirements::of(&snapshot)), ..greeting("a", 1) };
+
+    let mut peer = greeting("b", 1);
+    let reason = member.check_peer(&peer).unwrap_err().to_string();
+    assert!(reason.contains("start b with tumen 0.2.0 or later"), "{reason}");
+
+    let facts = NodeFacts { release: Release::CURRENT, upgrade: UpgradePolicy::Auto, chosen_mode: None };
+    peer.info.services = Announcement { facts: Some(facts), ..Announcement::default() }.into_services();
+    assert_eq!(member.check_peer(&peer), Ok(()));
 }
