@@ -110,6 +110,8 @@ declare! {
     Jobs = "tumen:jobs/", copy: true, backup: true;
     /// A child that has exited, and whose state is kept.
     Suspended = "tumen:suspended/", copy: true, backup: true;
+    /// A kind of child that is started on demand.
+    OnDemand = "tumen:on-demand/", copy: true, backup: true;
 
     /// A child's place in its tree. A backup has that in the child's own record.
     Tree = "tumen:tree/", copy: true, backup: false;

@@ -10,6 +10,7 @@
 //! 4. The child writes [`records`] into its directory: [`saved`] state, [`schedules`], and a [`handover`] for its next instance.
 //! 5. The [`planner`] decides which children move, and [`pace`] decides when.
 //! 6. A child that exceeds its restart limit is recorded in [`permanently_failed`]. [`ending`] decides when its records are deleted.
+//!    It keeps those of a child that runs [`on_demand`].
 //!
 //! [`shards`] are numbered children that share one record, and a [`tree`] consists of children that are parents of other children.
 //! [`jobs`] are functions that run as children. The [`instance_log`] adds each exit to their history, which consists of [`job_run`]s.
@@ -22,6 +23,7 @@ pub mod instance_log;
 pub mod job_run;
 pub mod jobs;
 pub mod needs;
+pub mod on_demand;
 pub mod pace;
 pub mod permanently_failed;
 pub mod placement;

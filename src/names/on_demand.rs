@@ -7,8 +7,13 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 use tumen_actors::names::NameFailure;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::task;
 use tumen_core::backoff::Backoff;
-use tumen_core::names::{Name, Specification};
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::names::children::on_demand;
+use tumen_core::names::registry::request::Request;
+use tumen_core::names::{Name, Specification, directories, directory_of};
+use tumen_core::supervision::Restart;
 
 use crate::error::{Error, Result};
 use crate::node::{Node, PreparedCall, ReplyBody};
@@ -26,6 +31,7 @@ pub(super) struct OnDemand {
 impl OnDemand {
     /// Starts the child if there is none, and waits until it runs.
     pub(super) async fn start(&self, node: &Node) -> Result<()> {
+        self.mark_kind(node).await?;
         match node.get_or_start(&self.name, self.spec.clone(), self.value.clone()).await {
             Err(Error::Name(NameFailure::StartTimeout)) => {
                 Err(Error::ChildWaits(format!("{}; the cluster keeps trying; retry later", self.state(node))))
@@ -65,6 +71,29 @@ impl OnDemand {
         })
     }
 
+    /// Records that the kind runs on demand, before the child can stop and lose its state.
+    async fn mark_kind(&self, node: &Node) -> Result<()> {
+        if self.spec.restart == Restart::Permanent {
+            return Ok(());
+        }
+        let own = directory_of(&self.name);
+        let key = on_demand::key_of(&self.spec.kind, own);
+        if node.names().table().meta(&key).is_some()
+            || !node.snapshot().is_some_and(|it| it.is_at(Release::V0_2_0))
+        {
+            return Ok(());
+        }
+
+        // The other directories may have running children of this kind too, but this start doesn't depend on them.
+        for other in directories().filter(|directory| *directory != own) {
+            let key = on_demand::key_of(&self.spec.kind, other);
+            if node.names().table().meta(&key).is_none() {
+                task::spawn(put_mark(node.clone(), key));
+            }
+        }
+        put_mark(node.clone(), key).await
+    }
+
     async fn start_within(&self, node: &Node, delay: Duration, time: Duration) -> Result<()> {
         let start = async {
             sleep(delay).await;
@@ -79,4 +108,8 @@ impl OnDemand {
         let reason = node.name_client().reason_not_running(&self.name);
         reason.unwrap_or_else(|| format!("the child {} did not start in time", self.name))
     }
+}
+
+async fn put_mark(node: Node, key: Name) -> Result<()> {
+    Ok(node.names().send(Request::PutMeta { key, value: Bytes::new() }, node.config().call_deadline).await?)
 }

@@ -34,7 +34,8 @@ pub struct SavedState {
 impl<C> ChildContext<C> {
     /// Replaces the child's saved state, and waits until a majority of the replicas has stored it. Each later instance
     /// can read the state with [`Self::saved`], even after a crash. The state is included in backups. It is deleted
-    /// when the child or its parent is terminated, or exits and won't be restarted.
+    /// when the child or its parent is terminated, or exits and won't be restarted. A child
+    /// [on demand](Node::get_or_spawn_child_with) keeps the state when it stops itself.
     ///
     /// The value is stored with its field names, and may take at most [`VALUE_LEN_MAX`] bytes. Fields that only another
     /// version of your application knows are preserved.

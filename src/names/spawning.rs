@@ -86,8 +86,10 @@ impl Node {
     }
 
     /// Like [`Self::get_or_spawn_child`], with a specification for a new child. After [`ChildContext::stop`], a
-    /// transient child stays stopped until it is next used. That stop deletes the child's saved state, whereas an idle
-    /// [entity](macro@crate::entity) keeps its state.
+    /// transient child stays stopped until it is next used. The child keeps its saved state and schedules, until you
+    /// [terminate](Self::terminate_child) it, [delete its state](crate::Admin::delete_kept_states), or its kind's
+    /// `keep_state_for` has passed. From the first such call on, that applies to all children of the kind that have no
+    /// parent.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -18,10 +18,10 @@ use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::names::children::tree::{self, ClaimStage, Phase};
-use crate::names::children::{declaration, permanently_failed, records, saved, schedules, shards};
+use crate::names::children::{declaration, on_demand, permanently_failed, records, saved, schedules, shards};
 use crate::names::registry::directory::{Change, restarts_without_node};
 use crate::names::registry::request::Request;
-use crate::names::{Child, Claim, Directory, FencingToken, Meta, Name, Reason};
+use crate::names::{Child, Claim, Directory, FencingToken, Meta, Name, Reason, directory_of};
 
 /// The records that the rule protects.
 const STATE: [&str; 2] = [saved::KEY_PREFIX, schedules::KEY_PREFIX];
@@ -127,6 +127,7 @@ pub fn changes_for(directory: &Directory, change: &Change) -> Vec<Change> {
 pub(crate) fn end_with_node(name: &Name, claim: &Claim, meta: &mut BTreeMap<Name, Meta>) {
     let prefixes = STATE.into_iter().chain([declaration::KEY_PREFIX, Register::Suspended.prefix()]);
     let keys = prefixes.map(|prefix| records::key_of(prefix, name)).chain([tree::key_of(name)]);
+    let keys = keys.chain(claim.child().map(|child| on_demand::key_of(&child.spec.kind, directory_of(name))));
     let own = keys.filter_map(|key| Some((key.clone(), meta.get(&key)?.clone())));
     let directory = Directory::from_parts([(name.clone(), claim.clone())], own, claim.number);
 
@@ -163,6 +164,7 @@ fn cause_of_release(directory: &Directory, name: &Name, child: &Child, reason: &
     }
 
     let is_held = || directory.tree_record(name).is_some_and(|record| record.phase == Phase::Held);
+    let is_on_demand = || on_demand::is_on_demand(directory, name, &child.spec.kind);
     match (ClaimStage::of(Some(child)), reason) {
         (ClaimStage::Ending, _) | (ClaimStage::Waiting, Reason::Normal) => {
             Note::suspended(directory, name).map_or(Cause::Terminated, |note| note.cause)
@@ -171,6 +173,8 @@ fn cause_of_release(directory: &Directory, name: &Name, child: &Child, reason: &
         (_, Reason::GivenUp(_)) => Cause::GivenUp,
         (_, Reason::Crashed(_) | Reason::NodeDown) if child.spec.keeps_state => Cause::GivenUp,
         (_, Reason::Normal) if child.spec.keeps_state && is_held() => Cause::Suspended,
+        (_, Reason::Normal | Reason::Ignored) if is_on_demand() => Cause::Idle,
+        (_, Reason::Crashed(_) | Reason::NodeDown) if is_on_demand() => Cause::GivenUp,
         (_, Reason::Normal | Reason::Crashed(_) | Reason::NodeDown | Reason::Ignored) => Cause::Finished,
         (_, Reason::Moved | Reason::Dropped | Reason::Conflict(_)) => Cause::Suspended,
     }

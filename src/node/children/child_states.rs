@@ -33,7 +33,7 @@ pub struct ChildState {
     pub kind: Option<String>,
     /// Name of the child's last parent.
     pub owner: Option<String>,
-    /// Why the child exited. For a state that was kept, the reason is usually `given_up`, `start_failed`,
+    /// Why the child exited. For a state that was kept, the reason is usually `idle`, `given_up`, `start_failed`,
     /// `shard_removed` or `suspended`. For a state that was dropped, it is `escalated` or `replaced`.
     pub reason: String,
     /// When the child exited, in milliseconds since 1970. `None` if the time is unknown, or if the state was

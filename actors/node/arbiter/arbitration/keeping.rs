@@ -299,7 +299,8 @@ pub(super) fn concern(
     }
 
     let len_max = copy_client.store.len_max;
-    let advice = "keep fewer children or less data in them, or use an arbiter with more capacity";
+    let advice = "delete the kept states of children with `tumen children delete-states`, let them expire with \
+        `Supervision::keep_state_for`, keep less data in children, or use an arbiter with more capacity";
     Some(match copy_status.trouble? {
         CopyTrouble::Large => (
             ArbiterConcern::CopyLarge,

@@ -34,6 +34,8 @@ pub enum Cause {
     Renamed,
     /// Its parent has failed, is suspended or missing, or starts it anew.
     Suspended,
+    /// It runs on demand, and has stopped itself.
+    Idle,
 }
 
 impl Cause {
@@ -41,7 +43,12 @@ impl Cause {
     pub const fn keeps(self) -> bool {
         match self {
             Self::Terminated | Self::Finished | Self::Escalated | Self::Replaced | Self::Inherited => false,
-            Self::GivenUp | Self::StartFailed | Self::ShardRemoved | Self::Renamed | Self::Suspended => true,
+            Self::GivenUp
+            | Self::StartFailed
+            | Self::ShardRemoved
+            | Self::Renamed
+            | Self::Suspended
+            | Self::Idle => true,
         }
     }
 
@@ -63,6 +70,7 @@ impl Cause {
             Self::ShardRemoved => "shard_removed",
             Self::Renamed => "renamed",
             Self::Suspended => "suspended",
+            Self::Idle => "idle",
         }
     }
 }

@@ -37,7 +37,7 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     (
         "arbiter_copy_large",
-        "Remove children or metadata that you no longer need, before the copy exceeds the arbiter's limit.",
+        "Remove kept states, children or metadata that you no longer need, before the copy exceeds the arbiter's limit.",
     ),
     (
         "arbiter_takeover",
