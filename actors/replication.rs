@@ -37,6 +37,7 @@ mod replica_table;
 mod stalled_disks;
 mod state_parts;
 pub(crate) mod store;
+mod stored_kinds;
 pub(crate) mod transfer;
 
 use std::sync::Arc;

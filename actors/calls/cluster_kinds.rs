@@ -95,6 +95,11 @@ impl ClusterKinds {
         inner.unregistered.clear();
     }
 
+    /// Records that no replica has data of this kind any longer.
+    pub(crate) fn forget_unregistered(&self, name: &str) {
+        self.inner.lock().unregistered.retain(|kind| kind.as_str() != name);
+    }
+
     /// Records that a replica has data of a kind that this program doesn't register.
     pub(crate) fn record_unregistered(&self, kind: &Kind) {
         if self.inner.lock().unregistered.insert(kind.clone()) {

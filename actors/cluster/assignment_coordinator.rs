@@ -33,7 +33,7 @@ use tumen_core::cluster::placement::coordinator::{
 };
 use tumen_core::cluster::placement::failed_starts;
 use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
-use tumen_core::cluster::placement::snapshot::{GroupSpec, Snapshot};
+use tumen_core::cluster::placement::snapshot::{GroupPlan, GroupSpec, Snapshot};
 use tumen_core::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
 use tumen_core::{MonotonicTime, SortedMap};
@@ -58,6 +58,14 @@ const LOST_RELEASE_WITHIN: Duration = Duration::from_secs(5);
 pub trait CoordinatorEnvironment: Send + Sync + 'static {
     /// Proposes to Raft.
     fn commit(&self, command: Command, within: Duration) -> BoxFuture<'static, ProposalOutcome>;
+    /// Returns whether the primaries of a group acknowledge writes that no other replica has.
+    fn acknowledges_early(&self, group: &GroupPlan) -> bool;
+    /// Records that these partitions may have lost writes in a failover. The result is false if that failed.
+    fn record_failovers(
+        &self,
+        partitions: BTreeSet<PartitionId>,
+        within: Duration,
+    ) -> BoxFuture<'static, bool>;
     /// Waits until every earlier proposal is applied or has permanently failed. Returns `None` if this node is not the
     /// leader.
     fn flush_proposals(&self) -> Option<BoxFuture<'static, ()>>;
@@ -342,7 +350,7 @@ impl AssignmentCoordinator {
                 Action::Probe { node, address } => self.probe(myself, node, address),
                 Action::Propose(command) => {
                     log_proposal(&command, state.coordinator.control().snapshot.as_deref());
-                    self.commit(myself, command);
+                    self.commit(myself, &state.coordinator, command);
                 }
                 Action::WakeAt(at) => self.schedule_wake(myself, state, at),
             }
@@ -404,9 +412,14 @@ impl AssignmentCoordinator {
         });
     }
 
-    fn commit(&self, myself: &ActorRef<AssignmentCoordinatorMsg>, command: Command) {
-        let version = match &command {
-            Command::Publish { outline, .. } | Command::AcceptLoss { outline, .. } => outline.version(),
+    fn commit(
+        &self,
+        myself: &ActorRef<AssignmentCoordinatorMsg>,
+        coordinator: &Coordinator,
+        command: Command,
+    ) {
+        let outline = match &command {
+            Command::Publish { outline, .. } | Command::AcceptLoss { outline, .. } => outline,
             Command::UpdateInSync(_) => {
                 let committing = self.environment.commit(command, COMMIT_WITHIN);
                 let myself = myself.clone();
@@ -431,10 +444,14 @@ impl AssignmentCoordinator {
             Command::FoundCluster(_) | Command::InheritConfiguration(_) => return,
         };
 
+        let version = outline.version();
+        let failovers = coordinator.failovers_in(outline, |group| self.environment.acknowledges_early(group));
+        let recording = self.environment.record_failovers(failovers, COMMIT_WITHIN);
         let committing = self.environment.commit(command, COMMIT_WITHIN);
         let myself = myself.clone();
         task::spawn(async move {
-            let outcome = committing.await;
+            // The record comes first, because nothing reveals the failover once the snapshot is committed.
+            let outcome = if recording.await { committing.await } else { ProposalOutcome::Unknown };
             drop(myself.cast(AssignmentCoordinatorMsg::Committed { version, outcome }));
         });
     }

@@ -22,6 +22,7 @@ use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::field::display;
 use tumen_core::MonotonicTime;
+use tumen_core::cluster::deploys::stored_kinds::DataKinds;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
@@ -83,8 +84,10 @@ struct HealthParts {
     monitor: Mutex<Monitor>,
     last: watch::Sender<Option<CheckResult>>,
     check_requested: Notify,
-    /// The partitions that may have lost writes in a power cut.
+    /// The partitions that may have lost writes.
     power_cut: Mutex<Option<Reason>>,
+    /// The kinds that have stored data, and that no member declares.
+    undeclared_data: Mutex<Option<Reason>>,
     /// Problem of the node's certificate.
     certificate: Mutex<Option<Reason>>,
     /// Set while a name directory is nearly full.
@@ -138,6 +141,7 @@ impl Health {
                 last,
                 check_requested,
                 power_cut: Mutex::default(),
+                undeclared_data: Mutex::default(),
                 certificate,
                 directory: Mutex::default(),
                 http: Mutex::default(),
@@ -177,10 +181,21 @@ impl Health {
         self.shared.check_requested.notify_one();
     }
 
-    /// Sets the partitions that may have lost writes in a power cut, and requests a check if they have changed.
+    /// Sets the partitions that may have lost writes, and requests a check if they have changed.
     pub fn report_power_cut(&self, partitions: Vec<PartitionId>) {
         let problem = (!partitions.is_empty()).then_some(Reason::WritesMaybeLost { partitions });
         let mut present = self.shared.power_cut.lock();
+        if *present != problem {
+            *present = problem;
+            self.request_check();
+        }
+    }
+
+    /// Sets the kinds that have stored data and that no member declares, and requests a check if they have changed.
+    pub(crate) fn report_undeclared_data(&self, kinds: &DataKinds) {
+        let names: BTreeSet<String> = kinds.iter().map(|kind| kind.name().to_owned()).collect();
+        let problem = (!names.is_empty()).then(|| Reason::KindsUndeclared { kinds: Vec::from_iter(names) });
+        let mut present = self.shared.undeclared_data.lock();
         if *present != problem {
             *present = problem;
             self.request_check();
@@ -309,6 +324,7 @@ impl Health {
         let now = self.shared.clock.now();
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.power_cut.lock().clone());
+        reported.extend(self.shared.undeclared_data.lock().clone());
         reported.extend(self.shared.certificate.lock().clone());
         reported.extend(self.shared.directory.lock().clone());
         reported.extend(self.shared.http.lock().clone());

@@ -1,7 +1,8 @@
 //! Keeps nodes that would misread the cluster's data out of it.
 //!
 //! When a snapshot changes the data format or its requirements, `known_stage` records that, and `older_nodes` closes the sessions with
-//! the nodes that are too old.
+//! the nodes that are too old. `kind_guard` rejects a program that has renamed a kind with stored data.
 
+pub(crate) mod kind_guard;
 pub(crate) mod known_stage;
 pub(crate) mod older_nodes;

@@ -11,6 +11,7 @@ use super::arbiter::record::Arbitration;
 use super::configuration::cluster_config::ClusterConfig;
 use super::consensus::leader_requests::LeaderRequests;
 use super::consensus::raft_node::CurrentRaftNode;
+use super::deploys::kind_guard::KindGuard;
 use super::lifecycle::Lifecycle;
 use super::membership::cluster_identity::ClusterIdentity;
 use super::membership::cluster_view::ClusterView;
@@ -47,6 +48,7 @@ pub(crate) struct NodeParts {
     pub(crate) view: Arc<ClusterView>,
     pub(crate) identity: Arc<ClusterIdentity>,
     pub(crate) admission: ClusterAdmission,
+    pub(crate) kind_guard: KindGuard,
     pub(crate) arbitration: Option<Arc<Arbitration>>,
     pub(crate) sides: Sides,
     pub(crate) raft: Arc<CurrentRaftNode>,

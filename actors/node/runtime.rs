@@ -19,6 +19,7 @@ use tumen_core::cluster::configuration::reserved_keys;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key, Written};
 use tumen_core::cluster::consensus::lease::Setting;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
+use tumen_core::cluster::deploys::stored_kinds::DataKinds;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::local_view::Connectivity;
 use tumen_core::cluster::membership::member::NodeInfo;
@@ -325,6 +326,11 @@ impl Runtime {
     /// Returns the cluster's health as this node sees it.
     pub fn health(&self) -> &Health {
         &self.parts.view.health
+    }
+
+    /// Returns the kinds that have stored data, and that no member declares.
+    pub fn undeclared_kinds(&self) -> DataKinds {
+        self.snapshots().newest().map(|it| self.parts.kind_guard.undeclared(&it)).unwrap_or_default()
     }
 
     /// Returns the members that gossip considers alive. This node is always among them.

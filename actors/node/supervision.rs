@@ -135,6 +135,7 @@ async fn start_lease_keeper(
     let weak_parts = Arc::downgrade(&parts);
     let asking: GrantorFilter = Arc::new(move |node| match weak_parts.upgrade() {
         Some(parts) if !super::arbiter::arbitration::may_ask_for_lease(&parts, node) => Asking::Never,
+        Some(parts) if !super::deploys::kind_guard::may_request_lease(&parts, node) => Asking::Never,
         Some(parts) if !parts.identity.is_of_other_side(node) => Asking::Freely,
         _ => Asking::IfLeader,
     });

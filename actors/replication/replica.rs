@@ -23,6 +23,7 @@ mod applied_state;
 mod backup;
 mod catching_up;
 mod comparing;
+mod contents;
 mod disk_state;
 mod entry_buffer;
 mod logged_rows;

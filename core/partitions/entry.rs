@@ -43,6 +43,19 @@ pub struct Change {
     pub payload: Payload,
 }
 
+impl Change {
+    /// The change that replaces a worker's state by an empty one. No value with field names is empty.
+    pub const fn reset(kind: KindId) -> Self {
+        Self { kind, encoding: Encoding::Named, payload: Payload::Encoded(Bytes::new()) }
+    }
+
+    /// Returns whether this is a [reset](Self::reset).
+    #[inline]
+    pub fn is_reset(&self) -> bool {
+        self.encoding == Encoding::Named && self.payload.encoded_len() == 0
+    }
+}
+
 /// Changes of one entry, within the entry's limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Changes {

@@ -11,6 +11,9 @@ use bytes::Buf;
 
 use super::{Row, take_sized};
 
+/// Kind of the worker that runs the key-value store.
+pub const KV_KIND: &str = "kv";
+
 /// The contents of a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ValueRow<'a> {

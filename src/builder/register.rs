@@ -1,4 +1,4 @@
-//! The trait behind [`Builder::register`].
+//! The trait behind [`Builder::register`], and the declaration of kinds that are no longer registered.
 
 use super::Builder;
 use crate::entity::EntityMethods;
@@ -19,5 +19,25 @@ pub trait Register {
 impl<E: EntityMethods> Register for E {
     fn register_with<C>(builder: Builder<C>) -> Builder<C> {
         builder.entity::<E>(|handlers| handlers)
+    }
+}
+
+/// # Removed kinds
+impl<C> Builder<C> {
+    /// Declares that you have removed an entity or a replicated worker on purpose.
+    ///
+    /// A renamed kind would start without the data of its old name. So a node doesn't start if its program is missing
+    /// a kind with stored data, and also has a kind that the cluster has never had. This method lets the node start.
+    /// It deletes nothing: the data stays available to a rollback, until you call
+    /// [`Admin::delete_kind`](crate::Admin::delete_kind) or run `tumen kinds delete`.
+    ///
+    /// ```no_run
+    /// # fn f<Customer: tumen::methods::Register>(builder: tumen::Builder) {
+    /// let builder = builder.register::<Customer>().removed_kind("account");
+    /// # }
+    /// ```
+    pub fn removed_kind(mut self, kind: impl Into<String>) -> Self {
+        self.application.removed_kinds.insert(kind.into());
+        self
     }
 }

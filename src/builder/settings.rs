@@ -152,6 +152,7 @@ pub(super) fn settings(
         weight: config.weight,
         is_caller: config.caller,
         hidden_feature: None,
+        removed_kinds: Default::default(),
         supervisor,
         groups: groups(config, founds, replicated),
         seeds: config.join.iter().map(Value::show).collect(),

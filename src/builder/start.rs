@@ -164,6 +164,7 @@ async fn start_node(
         adapt(settings(&config, addresses, hooks, connect, secrets.cookies(), strategies, hosted_code));
     settings.hidden_feature = application.hidden_feature;
     settings.coordinator.release = application.release;
+    settings.removed_kinds = application.removed_kinds;
 
     let replicated_kinds = worker_state::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await.map_err(|err| with_advice(&config, err))?;

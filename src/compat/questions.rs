@@ -10,7 +10,7 @@ use crate::node::membership::peer_query::PeerQuery;
 pub(crate) const SERVICE: Service = Service::Load;
 
 /// The first match counts, so longer words precede their beginnings. The question for the load has none.
-const WORDS: [(PeerQuery, &str); 15] = [
+const WORDS: [(PeerQuery, &str); 16] = [
     (PeerQuery::Ping, "ping"),
     (PeerQuery::Work, "work"),
     (PeerQuery::Margin, "margin "),
@@ -26,6 +26,7 @@ const WORDS: [(PeerQuery, &str); 15] = [
     (PeerQuery::Top, "top "),
     (PeerQuery::Tree, "tree "),
     (PeerQuery::Restart, "restart "),
+    (PeerQuery::DeleteWorker, "delete-worker "),
 ];
 
 /// Returns the bytes of a question and its argument.

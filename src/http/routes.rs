@@ -17,7 +17,7 @@ use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::backup::{self, restore, state};
 use super::children::{jobs, management, shards, supervision};
 use super::configuration::{cluster_config, limits, process, settings};
-use super::deploys::upgrade;
+use super::deploys::{kinds, upgrade};
 use super::entities::{entity_events, indexes, listing, purge, stored_entities};
 use super::health::{cluster_health, console, events, metrics};
 use super::membership::{bootstrap, seeds};
@@ -75,6 +75,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/ok-to-stop", get(super::health::margin::ok_to_stop))
         .route("/cluster/recovery", get(lost_majority::survey).merge(post(lost_majority::recover)))
         .route("/cluster/seeds", get(seeds::list))
+        .route("/cluster/kinds/{kind}", delete(kinds::remove))
         .route("/cluster/purge", get(purge::status).merge(post(purge::begin)))
         .route("/cluster/set-aside", get(set_aside::list))
         .route(

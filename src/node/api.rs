@@ -31,6 +31,7 @@ mod balance;
 mod limits;
 
 // Repairs.
+mod kinds;
 mod losses;
 pub(super) mod message_check;
 pub(super) mod messages;

@@ -1,6 +1,6 @@
 //! Shared state of a builder's registrations: the node that will run them, the kinds of entity, and the routes for JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 
@@ -22,6 +22,8 @@ pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
     node: Option<NodeCell>,
     pub(crate) entities: Vec<Arc<EntityKind>>,
+    /// See [`Builder::removed_kind`](crate::Builder::removed_kind).
+    pub(crate) removed_kinds: BTreeSet<String>,
     pub(crate) json: JsonInterface,
     /// Names of the messages that each kind of entity and of child must tell apart.
     pub(crate) message_names: Vec<Vec<&'static str>>,
@@ -59,6 +61,7 @@ impl Application {
         Self {
             node: None,
             entities: Vec::new(),
+            removed_kinds: BTreeSet::new(),
             json,
             message_names: Vec::new(),
             ending_methods: Vec::new(),

@@ -31,6 +31,7 @@ use super::configuration::cluster_settings::{self, ClusterSettings};
 use super::configuration::cluster_wide::ConfigClient;
 use super::configuration::limit_settings;
 use super::deploys::readiness::Readiness;
+use super::deploys::removed_kinds::RemovedWorkers;
 use super::deploys::rollout;
 use super::entities::entity_events::EventRequests;
 use super::entities::entity_records::EntityClient;
@@ -157,6 +158,7 @@ impl Node {
                 &sets,
                 jobs,
             ),
+            removed_workers: RemovedWorkers::new(cluster.clone()),
             set_aside: SetAsideData::new(cluster.clone()),
             tops: Tops::new(cluster.clone()),
             trees: Trees::new(cluster.clone(), Arc::clone(&names)),

@@ -168,10 +168,10 @@ pub(crate) fn value_part(row: &Row) -> Result<Part, EncodeError> {
     Ok(Part { key: Bytes::copy_from_slice(row.key()), change: encode_backup(&kv::Change::of(row))? })
 }
 
-/// Returns whether a log entry replaces a worker by a new one. No value with field names is empty.
+/// Returns whether a log entry replaces a worker by a new one.
 #[inline]
 pub(super) fn is_reset(changes: &[Change]) -> bool {
-    matches!(changes, [Change { encoding: Encoding::Named, payload, .. }] if payload.encoded_len() == 0)
+    matches!(changes, [change] if change.is_reset())
 }
 
 /// Handles a [`Clear`], which the worker slot has checked.

@@ -225,7 +225,7 @@ impl Kv {
 }
 
 impl Worker for Kv {
-    const KIND: &'static str = "kv";
+    const KIND: &'static str = tumen_core::table::values::KV_KIND;
     const HAS_START: bool = false;
 }
 

@@ -49,6 +49,7 @@ mod health;
 mod hosts;
 mod hot_keys;
 mod journal_end;
+mod kept_data;
 mod lease;
 mod limits;
 mod mailboxes;

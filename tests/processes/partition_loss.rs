@@ -316,7 +316,7 @@ fn a_replica_that_returns_after_an_accepted_loss_is_set_aside() {
         check(reasons.any(|reason| reason.contains("given up")), || "it is not".to_owned())
     });
     let none = tumen(&cluster, asked, &["partition", "acknowledge"]);
-    assert!(text(&none.stdout).contains("no power cut is recorded"), "{none:?}");
+    assert!(text(&none.stdout).contains("no possible loss of writes is recorded"), "{none:?}");
 }
 
 #[test]

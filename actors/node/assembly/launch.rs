@@ -14,7 +14,7 @@ use crate::node::backup::restores;
 use crate::node::configuration::cluster_config;
 use crate::node::configuration::settings::Settings;
 use crate::node::consensus::{raft_events, votes_scrub};
-use crate::node::deploys::older_nodes;
+use crate::node::deploys::{kind_guard, older_nodes};
 use crate::node::health::partition_reports::PartitionReports;
 use crate::node::health::{crashes, periodic_checks};
 use crate::node::lifecycle::StartError;
@@ -34,6 +34,11 @@ pub(super) async fn launch(
     kinds: KindsByGroup,
     previous: Vec<KnownMember>,
 ) -> Result<(), StartError> {
+    if let Err(error) = kind_guard::check_disk(parts).await {
+        parts.raft.stop().await;
+        return Err(StartError::Store(error.to_string()));
+    }
+
     let reports = Arc::new(reports::partitions(parts, &kinds));
     let actors = ActorSettings {
         coordinator: settings.coordinator.clone(),
@@ -135,6 +140,7 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     lifecycle.spawn_until_stopping(cluster_config::follow(Arc::clone(configuration)));
     lifecycle
         .spawn_until_stopping(Arc::clone(&parts.rollback_detector).follow(parts.runtime.lease_guard.clone()));
+    lifecycle.spawn_until_stopping(kind_guard::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(votes_scrub::run(Arc::clone(&parts.raft)));
     lifecycle.spawn_until_stopping(snapshot_distribution::follow_configuration(
         parts.view.health.clone(),

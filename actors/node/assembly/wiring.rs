@@ -28,6 +28,7 @@ use crate::node::configuration::cluster_config::ClusterConfig;
 use crate::node::configuration::settings::Settings;
 use crate::node::consensus::leader_requests::{LeaderRequests, LocalResponder};
 use crate::node::consensus::raft_node::CurrentRaftNode;
+use crate::node::deploys::kind_guard::KindGuard;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::membership::cluster_identity::ClusterIdentity;
 use crate::node::membership::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};
@@ -220,6 +221,7 @@ pub(super) fn node_parts(
         lease: runtime.lease.clone(),
     });
     let leader_requests = leader_requests(&transport, &runtime, &view, consent);
+    let kind_guard = KindGuard::new(settings, &common.kinds.users, &hub);
 
     Arc::new(NodeParts {
         id: common.id.clone(),
@@ -231,6 +233,7 @@ pub(super) fn node_parts(
         view,
         identity,
         admission,
+        kind_guard,
         arbitration,
         sides,
         raft,

@@ -76,6 +76,8 @@ pub struct Settings {
     pub is_caller: bool,
     /// A feature that the node doesn't announce, so that it stands for an older one in a test.
     pub hidden_feature: Option<Feature>,
+    /// The names of the kinds that the program declares as removed.
+    pub removed_kinds: std::collections::BTreeSet<String>,
     /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the
     /// node stops.
     pub supervisor: Option<ActorCell>,

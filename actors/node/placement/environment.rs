@@ -12,8 +12,8 @@ use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest, Req
 use tumen_core::cluster::deploys::kinds::KnownKinds;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::placement::coordinator::Urgency;
-use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{NodeName, Term};
+use tumen_core::cluster::placement::snapshot::{GroupPlan, Snapshot};
+use tumen_core::ids::{NodeName, PartitionId, Term};
 
 use crate::calls::ClusterKinds;
 use crate::cluster::assignment_coordinator::{CoordinatorEnvironment, ProposalOutcome};
@@ -21,6 +21,7 @@ use crate::cluster::consensus::CommitError;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::node::membership::cluster_view::SnapshotConsumer;
 use crate::node::parts::NodeParts;
+use crate::node::recovery::power_cuts;
 use crate::opaque::Opaque;
 use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::partition_manager::ManagerListener;
@@ -57,6 +58,22 @@ impl CoordinatorEnvironment for NodeEnvironment {
                     ProposalOutcome::Unknown
                 }
             }
+        })
+    }
+
+    fn acknowledges_early(&self, group: &GroupPlan) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.runtime.replication.acknowledges_early(group))
+    }
+
+    fn record_failovers(
+        &self,
+        partitions: BTreeSet<PartitionId>,
+        within: Duration,
+    ) -> BoxFuture<'static, bool> {
+        let parts = self.parts.upgrade();
+        Box::pin(async move {
+            let Some(parts) = parts else { return false };
+            power_cuts::record_failovers(&parts, &partitions, within).await
         })
     }
 
@@ -167,7 +184,7 @@ pub(crate) fn in_sync_update_sender(parts: &Arc<Opaque<NodeParts>>) -> InSyncUpd
             let Some(parts) = parts.filter(|parts| parts.view.snapshots.cluster().is_some()) else {
                 return Vec::new();
             };
-            let updates = crate::node::recovery::power_cuts::record(&parts, updates, within).await;
+            let updates = power_cuts::record(&parts, updates, within).await;
             if updates.is_empty() {
                 return Vec::new();
             }

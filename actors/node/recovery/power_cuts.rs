@@ -1,4 +1,4 @@
-//! Writes the [records of power cuts](tumen_core::cluster::recovery::power_cuts).
+//! Writes the [records of possible losses](tumen_core::cluster::recovery::power_cuts).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,6 +24,25 @@ pub(crate) async fn record(
         updates.retain(|update| !renewing.contains(&update.partition));
     }
     updates
+}
+
+/// Records the partitions whose primaries have failed in the mode `async`. Returns false if the caller has to try again.
+pub(crate) async fn record_failovers(
+    parts: &NodeParts,
+    partitions: &BTreeSet<PartitionId>,
+    within: Duration,
+) -> bool {
+    if partitions.is_empty() {
+        return true;
+    }
+    let is_recorded = record_partitions(parts, partitions, within).await;
+    if is_recorded {
+        tracing::warn!(
+            partitions = partitions.len(),
+            "failover in the mode async, the last acknowledged writes may be lost; `tumen health` lists the partitions"
+        );
+    }
+    is_recorded
 }
 
 /// Records that these partitions may have lost writes. Returns false if the caller has to try again.

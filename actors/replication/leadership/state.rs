@@ -10,6 +10,7 @@
 //! snapshots carry both, and a program that has the kind applies them.
 
 mod backup;
+mod contents;
 pub(crate) mod detached;
 mod format;
 mod snapshots;
@@ -28,6 +29,7 @@ use tumen_core::partitions::session::Sessions;
 use tumen_core::table::Part;
 
 pub(crate) use self::backup::FrozenState;
+pub(crate) use self::contents::Contents;
 use self::format::KindData;
 pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;
@@ -247,6 +249,11 @@ impl ReplicatedState {
                 self.is_partial |= completeness == Completeness::Partial;
             }
             self.has_data[index] = true;
+            return Ok(());
+        }
+
+        if matches!(changes, [change] if change.is_reset()) {
+            self.unregistered.remove(kind);
             return Ok(());
         }
 

@@ -79,6 +79,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("state", "Export or import the key-value data"),
             ("data", "Check or salvage the data directory of a stopped node"),
             ("set-aside", "List or remove quarantined data"),
+            ("kinds", "Delete the stored data of a removed kind"),
             ("purge", "Remove deleted data from the files of all nodes"),
         ],
     ),

@@ -9,6 +9,7 @@ use super::backup::{create, restore, state};
 use super::children::{actors, jobs, names, shards, tree};
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::configuration::{check, cluster_config, limits, process};
+use super::deploys::kinds;
 use super::entities::{effects, entity, purge};
 use super::health::status::status;
 use super::health::{cluster_health, doctor, margin, top, watch};
@@ -224,6 +225,9 @@ pub(super) enum OperatorCommand {
     ///
     /// Each node rewrites all its data. If any deleted data remains, the output lists it and the exit code is 1.
     Purge(purge::PurgeArgs),
+    /// Delete the stored data of an entity or a replicated worker that a deploy has removed.
+    #[command(subcommand)]
+    Kinds(kinds::KindsCommand),
     /// Run a command that affects the cluster as a whole.
     Cluster {
         #[command(subcommand)]
@@ -323,6 +327,7 @@ impl OperatorCommand {
             Self::Jobs(args) => args.run(&client),
             Self::Shards(args) => args.run(&client),
             Self::SetAside(command) => command.run(&client),
+            Self::Kinds(command) => command.run(&client),
             Self::Purge(args) => return purge::run(&client, args),
             Self::State(command) => command.run(&client),
             Self::Backup(args) => create::run(&client, args),
@@ -388,6 +393,7 @@ impl OperatorCommand {
             Self::Jobs(args) => args.common(),
             Self::Shards(args) => args.common(),
             Self::SetAside(command) => command.common(),
+            Self::Kinds(command) => command.common(),
             Self::Purge(args) => &args.common,
             Self::State(command) => command.common(),
             Self::Backup(args) => &args.common,

@@ -287,8 +287,8 @@ pub enum Reason {
     /// These partitions acknowledge writes that only one replica has, although they should have more
     /// replicas.
     SingleReplica(Troubled),
-    /// These partitions were reopened from their disks after a power failure, so their last acknowledged
-    /// writes may be missing.
+    /// The last acknowledged writes of these partitions may be missing, after a failover in the mode `async`, a
+    /// takeover or a power failure. The reason stays until an operator acknowledges it.
     WritesMaybeLost {
         /// The partitions, sorted.
         partitions: Vec<PartitionId>,
@@ -408,6 +408,11 @@ pub enum Reason {
     },
     /// An operator has removed this node from the cluster, but its process is still running.
     NodeLeft,
+    /// The cluster stores data of entities or replicated workers that no member declares.
+    KindsUndeclared {
+        /// The names of these kinds, sorted.
+        kinds: Vec<String>,
+    },
 }
 
 impl Reason {
@@ -467,6 +472,7 @@ impl Reason {
             Self::WorkFailing { .. } => "work_failing",
             Self::ClockSkewed { .. } => "clock_skewed",
             Self::NodeLeft => "node_left",
+            Self::KindsUndeclared { .. } => "kind_undeclared",
         }
     }
 
@@ -535,6 +541,7 @@ impl Reason {
             | Self::TablesDamaged { .. }
             | Self::DeadLetters { .. }
             | Self::IndexesNotReady { .. }
+            | Self::KindsUndeclared { .. }
             | Self::EntitiesUnreadable { .. } => About::Partitions,
             Self::CopiesBehind(_) | Self::WritesRefused(_) => About::Lag,
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
@@ -621,7 +628,9 @@ impl Reason {
             Self::LinkCut { links } => vec![("links", links.len() as u64)],
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
-            Self::IndexesNotReady { kinds } => vec![("kinds", kinds.len() as u64)],
+            Self::IndexesNotReady { kinds } | Self::KindsUndeclared { kinds } => {
+                vec![("kinds", kinds.len() as u64)]
+            }
             Self::MessagesStuck { messages, seconds, full } => {
                 vec![("full", *full), ("messages", *messages), ("seconds", *seconds)]
             }
@@ -790,7 +799,8 @@ impl fmt::Display for Reason {
             }
             Self::WritesMaybeLost { partitions } => write!(
                 f,
-                "the last acknowledged writes before a takeover or a power failure may be missing in {}",
+                "the last acknowledged writes before a failover in the mode async, a takeover or a power failure may \
+                 be missing in {}; check them, and then clear this warning with `tumen partition acknowledge`",
                 ranges(partitions)
             ),
             Self::PartitionsOpening(one) => {
@@ -843,7 +853,9 @@ impl fmt::Display for Reason {
             Self::DirectoryLow { percent } => write!(
                 f,
                 "a name directory has used {percent} % of its capacity for names or metadata keys; at 100 %, no \
-                 further child can start or save state in that directory; see `tumen children states`"
+                 further child can start or save state in that directory; `tumen children states` lists the kept states \
+                 of children; delete them with `tumen children delete-states`, or let them expire with \
+                 `Supervision::keep_state_for`"
             ),
             Self::HttpConnectionsFull { limit } => write!(
                 f,
@@ -946,6 +958,13 @@ impl fmt::Display for Reason {
                     kinds.join(", ")
                 )
             }
+            Self::KindsUndeclared { kinds } => write!(
+                f,
+                "the cluster stores data of {}, which no member declares; register the kind again to use the data, \
+                 or delete the data with `tumen kinds delete {}`",
+                kinds.join(", "),
+                if let [kind] = &kinds[..] { kind } else { "KIND" }
+            ),
             Self::EntitiesUnreadable { entities, kinds } => {
                 let noun = if *entities == 1 { "entity" } else { "entities" };
                 let kinds = kinds.join(", ");

@@ -29,6 +29,7 @@ mod ask_error;
 mod changes;
 mod config;
 mod drafting;
+mod failovers;
 #[cfg(feature = "self-checks")]
 mod invariants;
 mod leadership;

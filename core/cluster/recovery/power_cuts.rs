@@ -1,9 +1,9 @@
-//! Records the partitions that reopened from their disks after a power failure, and so may be missing acknowledged
-//! writes.
+//! Records the partitions that may be missing acknowledged writes, because they reopened from their disks after a
+//! power failure, or lost their primary in the mode `async`.
 //!
 //! ```text
-//!  a primary renews all members ─▶ tumen:power-cut/NODE ─ committed ─▶ the partition opens
-//!                                        └ health names it, until an operator removes the key
+//!  a primary renews all members ───┬▶ tumen:power-cut/NODE ─ committed ─▶ the partition opens
+//!  the leader replaces a primary ──┘     └ health names it, until an operator removes the key
 //! ```
 //!
 //! Each node has a key of its own, because all primaries write at the same time. The value has one bit for each partition,

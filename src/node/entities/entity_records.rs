@@ -10,13 +10,13 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use tumen_actors::entities::{EntityKinds, ReadStateError};
-use tumen_core::PartitionId;
 use tumen_core::cluster::deploys::programs::PartitionKind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{COUNT, GET, Page, RESTORE, SCAN, Scan};
-use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
+use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, WORKER_KIND, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::{Kind, PartitionId};
 
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
@@ -29,6 +29,8 @@ use crate::node::workers::partition_client::PartitionClient;
 const CONCURRENCY: usize = 64;
 /// Approximate length of a page of records, in bytes.
 const PAGE_LEN: usize = 256 << 10;
+/// Number of entities that one log entry deletes.
+const DELETED_AT_ONCE: usize = 256;
 
 /// The part of a node that knows its kinds of entities, and reads their records. Cheap to clone.
 #[derive(Clone)]
@@ -100,6 +102,39 @@ impl EntityClient {
             .call_encoded(key.as_bytes(), RESTORE, body, self.partitions.call_options())
             .await
             .map(drop)
+    }
+
+    /// Deletes all entities of a kind that no member declares. It stops if a member declares the kind meanwhile.
+    pub(crate) async fn delete_undeclared(&self, kind: &str) -> Result<()> {
+        let worker = Kind::new(WORKER_KIND).map_err(Error::refused)?;
+        let count = self.partitions.snapshot().map_or(0, |snapshot| snapshot.users().spec.partitions);
+        let scan = Scan {
+            prefix: format!("{kind}/"),
+            after: String::new(),
+            len_max: PAGE_LEN as u32,
+            with_records: false,
+        };
+        let deletion = |id: &Bytes| Bytes::from_owner(EntityRecord::deletion(&String::from_utf8_lossy(id)));
+
+        let delete_all = async {
+            for partition in (0..count).map(PartitionId::user) {
+                let mut chunks = self.scan_entities(partition, scan.clone()).try_chunks(DELETED_AT_ONCE);
+                while let Some(ids) = chunks.try_next().await.map_err(|err| err.1)? {
+                    if self.partitions.snapshot().is_none_or(|it| it.runs(PartitionKind::Entity(kind))) {
+                        return Err(Error::refused("a member declares the kind again"));
+                    }
+                    let deletions: Vec<Bytes> = ids.iter().map(deletion).collect();
+                    let body = encode(&deletions, Encoding::Positional).map_err(Error::refused)?;
+                    self.partitions.write_durably(&worker, partition, RESTORE, body).await?;
+                }
+            }
+            Ok(())
+        };
+        delete_all.await.map_err(|reason: Error| {
+            Error::failed(format!(
+                "some entities of {kind} may be deleted, but not all ({reason}); repeat the deletion"
+            ))
+        })
     }
 
     pub(crate) fn count_entities<'a>(&'a self, kind: &'a str, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {

@@ -33,4 +33,6 @@ pub(crate) enum PeerQuery {
     Tree,
     /// Restarts an actor. The argument is its id as JSON.
     Restart,
+    /// Deletes the data of a removed worker in the partitions that it serves. The argument is the worker's kind.
+    DeleteWorker,
 }

@@ -13,6 +13,7 @@ use crate::compat::questions;
 use crate::node::children::declarations::Declarations;
 use crate::node::children::supervision::restart::Restarts;
 use crate::node::children::supervision::tree::Trees;
+use crate::node::deploys::removed_kinds::RemovedWorkers;
 use crate::node::entities::index_client::IndexClient;
 use crate::node::entities::purge::Purges;
 use crate::node::health::load::Loads;
@@ -31,6 +32,7 @@ pub(crate) struct PeerQueryHandler {
     pub(crate) load_surveys: LoadSurveys,
     pub(crate) set_aside: SetAsideData,
     pub(crate) purges: Purges,
+    pub(crate) removed_workers: RemovedWorkers,
     pub(crate) tops: Tops,
     pub(crate) trees: Trees,
     pub(crate) restarts: Restarts,
@@ -90,6 +92,11 @@ impl PeerQueryHandler {
             }
             PeerQuery::Tree => {
                 task::spawn(async move { reply.send(&self.trees.answer(&argument).await) });
+            }
+            PeerQuery::DeleteWorker => {
+                task::spawn(async move {
+                    reply.send(json!(self.removed_workers.answer(&argument).await).to_string().as_bytes());
+                });
             }
             PeerQuery::Restart => {
                 task::spawn(async move {

@@ -104,6 +104,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         weight: 100,
         is_caller: false,
         hidden_feature: None,
+        removed_kinds: Default::default(),
         supervisor: None,
         groups: vec![(GroupId::Users, spec)],
         seeds: seeds.iter().map(|n| format!("127.0.0.1:{}", 7000 + n)).collect(),

@@ -146,6 +146,12 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.push(Finding::new("unknown_data", format!("Versions differ: {}.", reason.message), advice));
     }
 
+    if let Some(reason) = super::cluster_health::reasons(client, "kind_undeclared")?.pop() {
+        let advice = "If you renamed the kind, deploy it under its old name. Delete the data only once you no longer \
+            need to roll back.";
+        found.push(Finding::new("kind_undeclared", format!("Unused data: {}.", reason.message), advice));
+    }
+
     found.splice(..0, quorums::findings(client)?);
     found.extend(salvage::finding(client, !lost.is_empty())?);
     if !lost.is_empty() {

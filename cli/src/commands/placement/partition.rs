@@ -1,4 +1,4 @@
-//! `tumen partition`: shows or moves one partition, accepts the loss of data, or acknowledges a power cut.
+//! `tumen partition`: shows or moves one partition, accepts the loss of data, or acknowledges a possible loss.
 
 mod accept_loss;
 
@@ -45,7 +45,7 @@ pub(crate) enum PartitionCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Clear the warning about partitions that may have lost their last writes in a power failure. This does not change
+    /// Clear the warning about partitions that may have lost their last writes in a failover or a power failure. This does not change
     /// any data.
     Acknowledge {
         /// Has no effect, because this command asks for no confirmation.
@@ -100,7 +100,7 @@ fn replica_table(copies: &[CopyDetail]) -> String {
 
 fn acknowledged_text(done: &PartitionIds) -> String {
     match done.partitions.as_slice() {
-        [] => "no power cut is recorded; nothing was changed".to_owned(),
+        [] => "no possible loss of writes is recorded; nothing was changed".to_owned(),
         ids => format!("acknowledged that writes may be missing in {}", ids.join(", ")),
     }
 }

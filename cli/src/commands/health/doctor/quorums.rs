@@ -17,8 +17,8 @@ pub(super) fn findings(client: &Client) -> Result<Vec<Finding>, CliError> {
         found.push(Finding::new("single_replica", what, "Start the missing nodes, or add others."));
     }
     if let Some(reason) = cluster_health::reasons(client, "writes_maybe_lost")?.pop() {
-        let advice = "Check the application's last writes, then clear this warning with \
-            `tumen partition acknowledge`. In strong mode, a power failure loses no writes.";
+        let advice = "Check the application's last writes, then run `tumen partition acknowledge`. The log shows when \
+            the loss may have happened. In strong mode, a failover or a power failure loses no writes.";
         found.push(Finding::new("writes_maybe_lost", format!("Possible loss: {}.", reason.message), advice));
     }
     Ok(found)

@@ -1,0 +1,298 @@
+//! Keeps a program that would [hide stored data](tumen_core::cluster::deploys::stored_kinds) from starting, and reports
+//! the data of kinds that no member declares.
+//!
+//! ```text
+//!  start ─ its own disk agrees ─▶ connects ─ each peer with other kinds has reported ─▶ requests a lease ─▶ member
+//!              └ `start` fails                    └ the node fails
+//! ```
+//!
+//! A node becomes a member only by requesting a lease, so a rejected program serves nothing, and its kinds never count
+//! as kinds that the cluster has had. Every node stores those kinds, and passes them on to the nodes that join.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::deploys::stored_kinds::{
+    DataKind, DataKinds, DeclaredKinds, HiddenData, KindHistory, must_consult,
+};
+use tumen_core::cluster::membership::greeting::Greeting;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::{ClusterId, NodeBoot};
+use tumen_core::table::entities::WORKER_KIND;
+
+use crate::calls::Kinds;
+use crate::cluster::pubsub::Hub;
+use crate::node::configuration::settings::Settings;
+use crate::node::health::retained_report::RetainedReport;
+use crate::node::parts::NodeParts;
+use crate::opaque::Opaque;
+use crate::store::{Batch, Keyspace};
+use crate::{codec, maintenance_timer, transport};
+
+/// Interval between two searches of the replicas. Each snapshot causes a search too.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// Key of the [`Memory`] in the store of the votes.
+const MEMORY_KEY: &[u8] = b"kinds-had";
+
+/// This node's program, and what the node knows about the kinds of its cluster.
+pub(crate) struct KindGuard {
+    declared: DeclaredKinds,
+    reports: RetainedReport<KindReport>,
+    memory: Mutex<Memory>,
+}
+
+/// The kinds that one cluster has had.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Memory {
+    cluster: Option<ClusterId>,
+    had: DataKinds,
+}
+
+/// What one node tells the others. It is empty unless a node is joining, or a kind was removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct KindReport {
+    /// The stored kinds are those on this node. They are listed only for the nodes in `answered`.
+    history: KindHistory,
+    /// The joining nodes for which this node has searched its replicas.
+    answered: BTreeSet<NodeBoot>,
+    /// The kinds that have data on this node, and that no member declares.
+    undeclared: DataKinds,
+}
+
+/// Whether this node may join its cluster.
+enum Verdict {
+    Accepted,
+    /// A peer has not reported yet.
+    Undecided,
+    Rejected(HiddenData),
+}
+
+impl KindGuard {
+    pub(crate) fn new(settings: &Settings, kinds: &Kinds, hub: &Hub) -> Self {
+        let mut declared = DeclaredKinds { removed: settings.removed_kinds.clone(), ..Default::default() };
+        // A node that hosts no partitions can't hide their data.
+        if settings.weight > 0 {
+            let workers = kinds.iter().filter(|it| it.is_replicated() && it.name.as_str() != WORKER_KIND);
+            declared.registered.extend(workers.map(|kind| DataKind::Worker(kind.name.to_string())));
+            let entities = crate::entities::kinds_in(kinds).all;
+            declared.registered.extend(entities.iter().map(|kind| DataKind::Entity(kind.name.to_owned())));
+        }
+        Self { declared, reports: RetainedReport::new(hub, "stored-kinds"), memory: Mutex::default() }
+    }
+
+    /// The kinds that no member declares, and whose data any member stores.
+    pub(crate) fn undeclared(&self, snapshot: &Snapshot) -> DataKinds {
+        let reports = self.reports.collect(|publisher| snapshot.names(publisher));
+        let kinds = reports.flat_map(|(_, report)| report.undeclared);
+        kinds.filter(|kind| !kind.is_declared_in(snapshot)).collect()
+    }
+
+    fn had_in(&self, cluster: Option<ClusterId>) -> DataKinds {
+        let memory = self.memory.lock();
+        if memory.cluster == cluster { memory.had.clone() } else { DataKinds::new() }
+    }
+}
+
+/// Checks the program against this node's own disk, before the node connects to any other.
+pub(crate) async fn check_disk(parts: &NodeParts) -> Result<(), HiddenData> {
+    let guard = &parts.kind_guard;
+    let replication = &parts.runtime.replication;
+    let stored = parts.raft.store().read(Keyspace::Node, MEMORY_KEY).ok().flatten();
+    let written: Memory =
+        stored.and_then(|bytes| codec::decode(&bytes, bytes.len()).ok()).unwrap_or_default();
+    let mut memory = written.clone();
+
+    // The snapshot may be newer than the memory, and releases before 0.2.0 stored only the snapshot.
+    if let Some(snapshot) = replication.storage().stored_snapshot() {
+        memory.add_members_of(&snapshot);
+    }
+    if memory != written {
+        memory.write(parts);
+    }
+    guard.memory.lock().clone_from(&memory);
+
+    if memory.cluster.is_none() || guard.declared.registered.is_subset(&memory.had) {
+        return Ok(());
+    }
+    guard.declared.check(&KindHistory { had: memory.had, stored: replication.stored_kinds().await })
+}
+
+/// Returns whether this node may request its lease from a peer, which makes the node a member.
+pub(crate) fn may_request_lease(parts: &NodeParts, peer: &NodeBoot) -> bool {
+    if is_member(parts) {
+        return true;
+    }
+    // The transport lists a session a moment before its greeting is passed on.
+    let peers = parts.members.sessions().up();
+    peers.iter().any(|it| it.info.id == *peer) && matches!(verdict(parts, &peers), Verdict::Accepted)
+}
+
+/// Exchanges the reports and passes them to health, until the node stops. Fails the node if its program is rejected.
+pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
+    let sessions_changed = Arc::new(Notify::new());
+    let notify = Arc::clone(&sessions_changed);
+    let listener = move |event| {
+        if matches!(event, transport::Event::SessionUp { .. } | transport::Event::SessionDown { .. }) {
+            notify.notify_one();
+        }
+    };
+    parts.members.sessions().subscribe("kind_guard", Arc::new(listener));
+    let mut snapshots = parts.view.snapshots.subscribe();
+    let mut reports = parts.kind_guard.reports.changes();
+    let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
+
+    let mut undeclared = DataKinds::new();
+    loop {
+        let is_search_due = tokio::select! {
+            biased;
+            _ = snapshots.changed() => true,
+            () = sessions_changed.notified() => false,
+            Some(_) = reports.recv() => false,
+            _ = ticks.tick() => true,
+        };
+
+        let peers = parts.members.sessions().up();
+        if !is_member(&parts)
+            && let Verdict::Rejected(error) = verdict(&parts, &peers)
+        {
+            return parts.lifecycle.spawn_fail(error.to_string());
+        }
+
+        let snapshot = parts.view.snapshots.newest();
+        if is_search_due {
+            undeclared = search_undeclared(&parts, snapshot.as_ref(), &undeclared).await;
+        }
+        if let Some(snapshot) = &snapshot {
+            remember(&parts, snapshot, &undeclared);
+        }
+        publish(&parts, snapshot.as_deref(), &peers, &undeclared).await;
+
+        let kinds = snapshot.map(|snapshot| parts.kind_guard.undeclared(&snapshot)).unwrap_or_default();
+        parts.view.health.report_undeclared_data(&kinds);
+    }
+}
+
+fn is_member(parts: &NodeParts) -> bool {
+    parts.view.snapshots.newest().is_some_and(|snapshot| snapshot.names(&parts.id))
+}
+
+/// Checks the program against what the connected nodes know.
+fn verdict(parts: &NodeParts, peers: &[Greeting]) -> Verdict {
+    let guard = &parts.kind_guard;
+    let mut history = KindHistory { had: guard.had_in(parts.identity.cluster_id()), ..Default::default() };
+    let mut is_complete = true;
+
+    for peer in peers.iter().filter(|peer| must_consult(&parts.identity.info, &peer.info)) {
+        // An older node doesn't tell which of its kinds have data, so all of them count.
+        if peer.info.release() < Release::V0_2_0 {
+            let announced = DataKind::announced_by(&peer.info);
+            history.had.extend(announced.iter().cloned());
+            let replicated = peer.replicated_kinds();
+            let can_have_data = |kind: &DataKind| match kind {
+                DataKind::Entity(_) => true,
+                DataKind::Worker(name) => replicated.workers().iter().any(|it| it.as_str() == name),
+            };
+            history.stored.extend(announced.into_iter().filter(can_have_data));
+            continue;
+        }
+
+        let report = guard.reports.collect(|publisher| *publisher == peer.info.id).next();
+        let report = report.map(|(_, report)| report).unwrap_or_default();
+        is_complete &= report.answered.contains(&parts.id);
+        history.had.extend(report.history.had);
+        history.stored.extend(report.history.stored);
+    }
+
+    if guard.declared.registered.is_subset(&history.had) {
+        return Verdict::Accepted;
+    }
+    if !is_complete {
+        return Verdict::Undecided;
+    }
+    guard.declared.check(&history).map_or_else(Verdict::Rejected, |()| Verdict::Accepted)
+}
+
+/// Returns the kinds with data on this node that no member declares. `previous` is the last result.
+async fn search_undeclared(
+    parts: &NodeParts,
+    snapshot: Option<&Arc<Snapshot>>,
+    previous: &DataKinds,
+) -> DataKinds {
+    let replication = &parts.runtime.replication;
+    let Some(snapshot) = snapshot else { return DataKinds::new() };
+    let found = replication.undeclared_kinds(snapshot).await;
+
+    for kind in previous.difference(&found).filter(|kind| !kind.is_declared_in(snapshot)) {
+        if matches!(kind, DataKind::Worker(_)) && !replication.stored_kinds().await.contains(kind) {
+            replication.cluster_kinds().forget_unregistered(kind.name());
+        }
+    }
+    found
+}
+
+/// Adds what a snapshot and its members show to the kinds that the cluster has had, and stores them.
+fn remember(parts: &NodeParts, snapshot: &Snapshot, undeclared: &DataKinds) {
+    let guard = &parts.kind_guard;
+    let mut next = guard.memory.lock().clone();
+    next.add_members_of(snapshot);
+    next.had.extend(undeclared.iter().cloned());
+    for (_, report) in guard.reports.collect(|publisher| snapshot.names(publisher)) {
+        next.had.extend(report.history.had);
+    }
+    if snapshot.names(&parts.id) {
+        // A long list of entities isn't announced.
+        next.had.extend(guard.declared.registered.iter().cloned());
+    }
+
+    let previous = std::mem::replace(&mut *guard.memory.lock(), next.clone());
+    if previous != next {
+        next.write(parts);
+    }
+}
+
+/// Publishes this node's report, with a response to each node that is waiting to join.
+async fn publish(parts: &NodeParts, snapshot: Option<&Snapshot>, peers: &[Greeting], undeclared: &DataKinds) {
+    let guard = &parts.kind_guard;
+    let joining = peers.iter().map(|peer| &peer.info).filter(|peer| {
+        must_consult(peer, &parts.identity.info) && snapshot.is_none_or(|snapshot| !snapshot.names(&peer.id))
+    });
+    let answered: BTreeSet<NodeBoot> = joining.map(|peer| peer.id.clone()).collect();
+
+    let published = guard.reports.published();
+    let stored = if answered.is_empty() {
+        DataKinds::new()
+    } else if answered.is_subset(&published.answered) {
+        published.history.stored
+    } else {
+        parts.runtime.replication.stored_kinds().await
+    };
+
+    let mut had = guard.had_in(parts.identity.cluster_id());
+    if answered.is_empty() && snapshot.is_none_or(|snapshot| had == DataKind::announced_in(snapshot)) {
+        had.clear();
+    }
+
+    let report =
+        KindReport { history: KindHistory { had, stored }, answered, undeclared: undeclared.clone() };
+    if let Err(error) = guard.reports.publish(report) {
+        tracing::debug!(%error, "report about stored kinds not published, retrying");
+    }
+}
+
+impl Memory {
+    fn add_members_of(&mut self, snapshot: &Snapshot) {
+        if self.cluster != Some(snapshot.cluster) {
+            *self = Self { cluster: Some(snapshot.cluster), had: DataKinds::new() };
+        }
+        self.had.extend(DataKind::announced_in(snapshot));
+    }
+
+    fn write(&self, parts: &NodeParts) {
+        parts.raft.store().write_soon(Batch::new().put(Keyspace::Node, MEMORY_KEY, codec::encode(self)));
+    }
+}
