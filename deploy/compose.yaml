@@ -22,7 +22,6 @@ x-node: &node
     TUMEN_JOIN: node-1:7100,node-2:7100,node-3:7100
     TUMEN_REBALANCE_CHILDREN_AFTER: 25s
     TUMEN_BOOTSTRAP_EXPECT: "3"
-    TUMEN_MODE: sync
 
 services:
   node-1:

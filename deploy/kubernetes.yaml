@@ -77,7 +77,6 @@ spec:
             - { name: TUMEN_HTTP, value: "https://127.0.0.1:8080" }
             - { name: TUMEN_JOIN, value: "tumen-0.tumen-nodes:7100,tumen-1.tumen-nodes:7100,tumen-2.tumen-nodes:7100" }
             - { name: TUMEN_BOOTSTRAP_EXPECT, value: "3" }
-            - { name: TUMEN_MODE, value: sync }
             - { name: TUMEN_STOP_DELAY, value: 5s }
             - { name: TUMEN_STOP_DEADLINE, value: 60s }
             # Must be longer than a pod's start time, minReadySeconds and the stop delay combined.

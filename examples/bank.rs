@@ -100,7 +100,7 @@ async fn total(node: Node) -> Result<Json<Value>> {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Account>()
+    node.register::<Account>()
 }
 
 #[tokio::main]

@@ -78,7 +78,7 @@ impl Stock {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Cart>().register::<Stock>()
+    node.register::<Cart>().register::<Stock>()
 }
 
 #[tokio::main]

@@ -162,7 +162,7 @@ async fn answer(room: &EntityRef<Room>, Said { key, name, text }: Said) -> Optio
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Room>()
+    node.register::<Room>()
 }
 
 #[tokio::main]

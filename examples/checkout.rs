@@ -278,7 +278,7 @@ impl Provider {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Order>().register::<Stock>()
+    node.register::<Order>().register::<Stock>()
 }
 
 #[tokio::main]

@@ -134,7 +134,7 @@ fn demonstrate(file: &Path, reader: &str) -> io::Result<()> {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    let node = node.mode(Mode::Sync).register::<Tally>().register::<Consumer>();
+    let node = node.register::<Tally>().register::<Consumer>();
     node.shards::<Consumer>("files", FILE_COUNT, ())
 }
 

@@ -24,7 +24,7 @@ impl Counter {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Counter>()
+    node.register::<Counter>()
 }
 
 #[tokio::main]

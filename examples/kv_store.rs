@@ -45,7 +45,7 @@ impl Store {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.partitions(16).replication(3).min_nodes(3).mode(Mode::Sync).register::<Store>()
+    node.partitions(16).replication(3).min_nodes(3).register::<Store>()
 }
 
 #[tokio::main]

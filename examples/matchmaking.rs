@@ -114,7 +114,7 @@ fn nearest(pool: &Pool, name: &str, rating: u32, width: u32) -> Option<String> {
 
 fn application(node: tumen::Builder) -> tumen::Builder {
     let node = node.partitions(3000 / BAND).set("partitioner", "range:0..2999");
-    node.mode(Mode::Sync).register::<Pool>()
+    node.register::<Pool>()
 }
 
 #[tokio::main]

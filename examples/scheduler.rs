@@ -38,7 +38,7 @@ impl Scheduler {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Scheduler>().singleton::<Scheduler>("scheduler", ())
+    node.register::<Scheduler>().singleton::<Scheduler>("scheduler", ())
 }
 
 #[tokio::main]

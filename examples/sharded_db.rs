@@ -112,7 +112,6 @@ async fn main() -> Result<()> {
     drop(std::fs::remove_dir_all(&*FOLDER));
     std::fs::create_dir_all(&*FOLDER).unwrap_or_else(|why| exit(&why));
 
-    let node =
-        Node::builder("sharded-db", "node-1").mode(Mode::Sync).partitions(12).env().register::<Orders>();
+    let node = Node::builder("sharded-db", "node-1").partitions(12).env().register::<Orders>();
     node.start().await?.run_until_signal().await
 }

@@ -123,7 +123,7 @@ fn lease_name(id: u64, attempt: u32) -> String {
 }
 
 fn application(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync).register::<Queue>()
+    node.register::<Queue>()
 }
 
 #[tokio::main]

@@ -105,8 +105,7 @@ async fn owns_cart(access: Access) -> Result<bool> {
 }
 
 fn shop(node: tumen::Builder) -> tumen::Builder {
-    node.mode(Mode::Sync)
-        .register::<Cart>()
+    node.register::<Cart>()
         .register::<Session>()
         .allow_origins(["http://localhost:5173"])
         .authorize(owns_cart)

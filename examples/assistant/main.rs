@@ -31,7 +31,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
 fn application(node: tumen::Builder) -> tumen::Builder {
     // Effects get 80 % of a stop's time.
-    node.mode(Mode::Sync).stop_deadline(ANSWER_WITHIN * 5 / 4).register::<Conversation>()
+    node.stop_deadline(ANSWER_WITHIN * 5 / 4).register::<Conversation>()
 }
 
 #[tokio::main]

@@ -57,7 +57,7 @@ catalogue! {
     effects::mail_from_handler, 2, "each user gets one mail";
     clients::retry_without_key, 0, "each deposit counts once";
     clients::new_key_for_each_attempt, 0, "each deposit counts once";
-    clients::mode_not_stated, 2, "each deposit counts once";
+    clients::mode_too_weak, 2, "each deposit counts once";
     clients::timeout_taken_for_failure, 0, "each deposit counts once";
     clients::read_then_write, 0, "each deposit counts once";
     clients::transfer_by_call, 0, "the money is all there";

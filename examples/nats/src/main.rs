@@ -160,7 +160,7 @@ async fn connect() -> Result<Nats> {
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "warn,tumen=info,openraft=off")?;
 
-    let node = Node::builder("orders", "node-1").mode(Mode::Sync).env().provide(connect().await?);
+    let node = Node::builder("orders", "node-1").env().provide(connect().await?);
     let node =
         node.register::<Subject>().register::<Consumer>().shards::<Consumer>("orders", SUBJECT_COUNT, ());
     node.start().await?.run_until_signal().await

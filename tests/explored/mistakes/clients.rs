@@ -82,10 +82,10 @@ pub(super) fn new_key_for_each_attempt(twin: Twin) -> Exploration {
     })
 }
 
-pub(super) fn mode_not_stated(twin: Twin) -> Exploration {
+pub(super) fn mode_too_weak(twin: Twin) -> Exploration {
     let application = move |node: Builder| match twin {
-        Twin::Mistaken => node.register::<Account>(),
-        Twin::Correct => node.register::<Account>().mode(Mode::Sync),
+        Twin::Mistaken => node.register::<Account>().mode(Mode::Async),
+        Twin::Correct => node.register::<Account>(),
     };
     tumen::testing::explore(application, async |cluster| check_deposits(cluster, deposit_once).await)
 }
