@@ -56,5 +56,5 @@ pub mod usage;
 pub use tumen_base::opaque;
 #[cfg(not(feature = "testing"))]
 pub use tumen_base::task;
-pub use tumen_base::{clock, codec, histogram, platform, private_files, self_checks, watch};
+pub use tumen_base::{clock, codec, durable, histogram, platform, private_files, self_checks, watch};
 pub use tumen_storage::{store, table};

@@ -7,6 +7,7 @@
 pub mod cache_hint;
 pub mod clock;
 pub mod codec;
+pub mod durable;
 pub mod histogram;
 pub mod maintenance_timer;
 pub mod opaque;

@@ -3,19 +3,16 @@
 //! Existing files and directories keep their mode, because a backup program may rely on it; [`is_open_to_others`] finds such
 //! files, for a warning. On systems without file modes the system's defaults apply.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Creates a directory and its missing parents, each with mode 0700.
+/// Creates a directory and its missing parents, each with mode 0700, and waits until the disk has their names.
 ///
 /// # Errors
 /// The operating system's error.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
-    let mut builder = DirBuilder::new();
-    builder.recursive(true);
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path)
+    crate::durable::create_dir_all(path, 0o700)
 }
 
 /// Opens a file for writing, and truncates it. A new file gets mode 0600.

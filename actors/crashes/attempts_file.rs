@@ -7,7 +7,8 @@
 //!  slot            checksum (u64) · length (u16) · text
 //! ```
 //!
-//! The file is never synced to disk: the page cache outlives the process, and a handler can't cause a power failure.
+//! The file is never synced to disk: the page cache outlives the process, and a handler can't cause a power failure. A power
+//! cut can still leave an attempt on disk, so an attempt counts only during the same boot of the machine.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -21,7 +22,7 @@ use slab::Slab;
 use tumen_core::UnixMillis;
 use tumen_core::crashes::{Attempt, Finding, fingerprint};
 
-use crate::private_files;
+use crate::{platform, private_files};
 
 /// Length of a slot, in bytes. The longest key of an entity fits even if all of it is escaped.
 const SLOT_LEN: usize = 4096;
@@ -37,6 +38,8 @@ pub(crate) struct AttemptsFile {
     file: File,
     /// Part of each checksum, so that a program isn't blamed for the crashes of the one that it replaces.
     program: u64,
+    /// Replaces `program` in the checksums of attempts. It also depends on the machine's boot.
+    program_in_boot: u64,
     polls: Mutex<Slab<()>>,
     /// The content of the first slots.
     kept: Mutex<Vec<Finding>>,
@@ -56,21 +59,39 @@ impl AttemptsFile {
         node: &str,
         now: UnixMillis,
     ) -> io::Result<(Self, Option<Vec<Finding>>)> {
+        Self::open_in_boot(path, node, now, &platform::machine_boot().unwrap_or_default())
+    }
+
+    fn open_in_boot(
+        path: PathBuf,
+        node: &str,
+        now: UnixMillis,
+        machine_boot: &str,
+    ) -> io::Result<(Self, Option<Vec<Finding>>)> {
         let program = program_id();
+        let program_in_boot = program ^ fingerprint(machine_boot.as_bytes());
         let mut bytes = Vec::new();
         let read =
             File::open(&path).and_then(|it| it.take((SLOTS_MAX * SLOT_LEN) as u64).read_to_end(&mut bytes));
-        let texts = || bytes.chunks(SLOT_LEN).map(|slot| text_in(slot, program));
-        let attempts: Vec<&str> = texts().skip(KEPT_MAX).flatten().collect();
+        let texts = |salt| bytes.chunks(SLOT_LEN).map(move |slot| text_in(slot, salt));
+        let attempts: Vec<&str> = texts(program_in_boot).skip(KEPT_MAX).flatten().collect();
         let new =
             attempts.iter().filter_map(|text| Finding::of_attempt(text, now, node, attempts.len() == 1));
-        let earlier = texts().take(KEPT_MAX).flatten().filter_map(Finding::parse);
+        let earlier = texts(program).take(KEPT_MAX).flatten().filter_map(Finding::parse);
         let findings: Vec<Finding> = new.chain(earlier).take(KEPT_MAX).collect();
 
         path.parent().map_or(Ok(()), private_files::create_dir_all)?;
         let file = private_files::create(&path)?;
         let kept = Mutex::new(findings.clone());
-        let opened = Self { path, file, program, polls: Mutex::default(), kept, warning: Once::new() };
+        let opened = Self {
+            path,
+            file,
+            program,
+            program_in_boot,
+            polls: Mutex::default(),
+            kept,
+            warning: Once::new(),
+        };
         opened.write_findings(&findings);
         Ok((opened, read.is_ok().then_some(findings)))
     }
@@ -112,7 +133,8 @@ impl AttemptsFile {
             return false;
         }
         let end = SLOT_LEN - free.len();
-        let checksum = fingerprint(&bytes[HEADER_LEN..end]) ^ self.program;
+        let salt = if slot < KEPT_MAX { self.program } else { self.program_in_boot };
+        let checksum = fingerprint(&bytes[HEADER_LEN..end]) ^ salt;
         bytes[..8].copy_from_slice(&checksum.to_le_bytes());
         bytes[8..HEADER_LEN].copy_from_slice(&((end - HEADER_LEN) as u16).to_le_bytes());
         self.write_at(slot, &bytes[..end])
@@ -138,10 +160,10 @@ impl Drop for Note<'_> {
     }
 }
 
-fn text_in(mut slot: &[u8], program: u64) -> Option<&str> {
+fn text_in(mut slot: &[u8], salt: u64) -> Option<&str> {
     let checksum = slot.try_get_u64_le().ok()?;
     let len = usize::from(slot.try_get_u16_le().ok()?);
-    let text = slot.get(..len).filter(|text| fingerprint(text) ^ program == checksum)?;
+    let text = slot.get(..len).filter(|text| fingerprint(text) ^ salt == checksum)?;
     std::str::from_utf8(text).ok()
 }
 
@@ -149,4 +171,42 @@ fn text_in(mut slot: &[u8], program: u64) -> Option<&str> {
 pub fn program_id() -> u64 {
     let file = std::env::current_exe().and_then(fs::metadata);
     file.map_or(0, |file| file.len().rotate_left(32) ^ file.mtime().unsigned_abs())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tumen_core::crashes::Work;
+    use tumen_core::partitions::request::MessageId;
+    use tumen_core::supervision::HandlerKind;
+
+    use super::*;
+
+    /// Starts a run, which exits during a poll if `crashes` is true. Returns the number of findings at its start.
+    fn run(dir: &Path, machine_boot: &str, crashes: bool) -> usize {
+        let (file, findings) =
+            AttemptsFile::open_in_boot(dir.join("attempts"), "node-1", UnixMillis(1), machine_boot).unwrap();
+        if crashes {
+            let work = Work::of_entity("cart/7", HandlerKind::Message(MessageId::of("add")), 0);
+            std::mem::forget(file.note(Attempt { work: &work, is_suspect: false }));
+        }
+        findings.unwrap_or_default().len()
+    }
+
+    #[test]
+    fn a_power_cut_blames_no_code() {
+        let dir = tempfile::tempdir().unwrap();
+        for machine_boot in ["first", "second", "third", "fourth"] {
+            assert_eq!(run(dir.path(), machine_boot, true), 0);
+        }
+    }
+
+    #[test]
+    fn a_crash_is_found_and_its_finding_outlasts_a_restart_of_the_machine() {
+        let dir = tempfile::tempdir().unwrap();
+        run(dir.path(), "first", true);
+        assert_eq!(run(dir.path(), "first", false), 1);
+        assert_eq!(run(dir.path(), "second", false), 1);
+    }
 }

@@ -10,8 +10,8 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use sha2::{Digest, Sha256};
 use tumen::text::{self, TextError};
-use tumen_actors::private_files;
 use tumen_actors::transport::tls::{Credentials, CredentialsError, Expiry, TlsFiles, node_uri};
+use tumen_actors::{durable, private_files};
 use tumen_core::NodeName;
 
 /// A certificate is valid this long before it was issued, because clocks differ.
@@ -91,7 +91,7 @@ pub(crate) fn issue(
         read => read.map_err(AuthorityError::Mismatch),
     };
     for (from, to) in [(&staged.key, &files.key), (&staged.cert, &files.cert)] {
-        if checked.is_ok() { fs::rename(from, to) } else { fs::remove_file(from) }
+        if checked.is_ok() { durable::rename(from, to) } else { fs::remove_file(from) }
             .map_err(write_error(to))?;
     }
     checked.map(|expiry| (files, expiry))
@@ -125,7 +125,13 @@ fn check_absent(files: &TlsFiles, advice: &'static str) -> Result<(), AuthorityE
 }
 
 fn write(path: &Path, pem: &str) -> Result<(), AuthorityError> {
-    private_files::create(path).and_then(|mut file| file.write_all(pem.as_bytes())).map_err(write_error(path))
+    let write_durably = || {
+        let mut file = private_files::create(path)?;
+        file.write_all(pem.as_bytes())?;
+        file.sync_all()?;
+        durable::sync_name(path)
+    };
+    write_durably().map_err(write_error(path))
 }
 
 fn write_error(path: &Path) -> impl Fn(std::io::Error) -> AuthorityError {

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use tumen_base::{platform, private_files};
+use tumen_base::{durable, platform, private_files};
 
 use super::SimulatedDisk;
 use super::simulated::SimulatedFile;
@@ -90,7 +90,7 @@ impl DataDir {
     /// Waits until the disk has the names of all files.
     pub fn sync(&self) -> io::Result<()> {
         match self {
-            Self::Real(dir) => super::set_aside::sync(dir),
+            Self::Real(dir) => durable::sync(dir),
             Self::Simulated(disk) => disk.with_files(|files| {
                 files.sync_names();
                 Ok(())

@@ -96,9 +96,9 @@ impl Disk {
         private_files::create_dir_all(data_dir).map_err(|e| io_error(data_dir, &e))?;
         let path = data_dir.join(file);
 
+        rewrite_after_failure(data_dir, file)?;
         let (database, rolled_back, unfinished) = match open_existing(&path, commit_mode)? {
             Some((database, rolled_back)) => {
-                rewrite_after_failure(data_dir, file).map_err(|error| io_error(&path, &error))?;
                 file_creation::remove_unfinished(&path).map_err(|error| io_error(&path, &error))?;
                 if private_files::is_open_to_others(&path) {
                     tracing::warn!(
@@ -505,17 +505,28 @@ fn run_transaction<'a>(
 /// Durations of the commits of all stores in this process, with their fsyncs.
 pub static COMMIT_DURATIONS: Histogram = Histogram::new(&BUCKET_BOUNDS_US);
 
-/// Writes the file again if a write of the last run failed. The database must hold its lock.
-fn rewrite_after_failure(data_dir: &Path, file: &str) -> io::Result<()> {
+/// Writes the file again if a write of the last run failed. This must precede redb's repair, which would otherwise commit on
+/// top of pages that only the page cache has.
+fn rewrite_after_failure(data_dir: &Path, name: &str) -> Result<(), StoreError> {
+    let path = data_dir.join(name);
+    let of_file = |error: io::Error| io_error(&path, &error);
     let dir = DataDir::Real(data_dir.to_owned());
-    let failed = FailedSync::of(&dir, file);
-    if failed.is_set()? {
-        tracing::warn!(target: LOG_TARGET, file, "a write of the last run failed, writing the file again");
-        dir.rewrite(file)?;
-        // The mark is removed last, so that if this start is interrupted, the next one writes the file again (K3).
-        failed.clear()?;
+    let failed = FailedSync::of(&dir, name);
+    if !failed.is_set().map_err(of_file)? || !path.try_exists().map_err(of_file)? {
+        return Ok(());
     }
-    Ok(())
+
+    // The process whose write has failed may still be running.
+    let file = fs::File::open(&path).map_err(of_file)?;
+    if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+        return Err(StoreError::Locked { path });
+    }
+    tracing::warn!(target: LOG_TARGET, file = name, "a write of the last run failed, writing the file again");
+    // The mark is removed last, so that if this start is interrupted, the next one writes the file again (K3).
+    let rewritten = dir.rewrite(name).and_then(|()| failed.clear());
+    // Closing would leave the lock with a child process that another thread is starting.
+    let _ = file.unlock();
+    rewritten.map_err(of_file)
 }
 
 fn remember_failure(path: &Path) {

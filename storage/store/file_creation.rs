@@ -12,6 +12,7 @@ use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use tumen_base::durable;
 use tumen_core::ids::Boot;
 
 use super::error::{StoreError, io_error};
@@ -64,8 +65,7 @@ impl Unfinished {
 
 /// Syncs the directory of a file, so that a new or changed name survives a power cut.
 pub(super) fn sync_directory(file: &Path) -> Result<(), StoreError> {
-    let directory = file.parent().unwrap_or(Path::new("."));
-    super::set_aside::sync(directory).map_err(|error| io_error(directory, &error))
+    durable::sync_name(file).map_err(|error| io_error(file.parent().unwrap_or(file), &error))
 }
 
 /// Removes the unfinished files of earlier starts.

@@ -7,11 +7,12 @@
 //! Files that never change are hard links, so they take additional space only once the node has removed its own name
 //! for them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use tumen_base::durable::sync;
 use tumen_base::private_files;
 use tumen_core::sorting::SharedSort;
 
@@ -77,11 +78,6 @@ pub fn link(from: &Path, to: &Path) -> io::Result<()> {
 /// Copies a file, and waits until the disk has the contents.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::copy(from, to).and_then(|_| sync(to))
-}
-
-/// Waits until the disk has a file or a directory.
-pub fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 /// The paths in a directory, sorted. A missing directory has none.

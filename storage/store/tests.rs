@@ -462,3 +462,45 @@ proptest! {
         });
     }
 }
+
+/// Returns a data directory as a process leaves it whose fsync has failed, and the path of the failure's mark.
+async fn after_failed_fsync() -> (tempfile::TempDir, std::path::PathBuf) {
+    let running = tempfile::tempdir().unwrap();
+    let store = Store::open_replicas(running.path(), &name(), &Clock::system()).unwrap();
+    store.write(put(1, b"kept")).await.unwrap();
+
+    // A copy of an open file needs redb's repair.
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::copy(running.path().join(REPLICAS_FILE_NAME), dir.path().join(REPLICAS_FILE_NAME)).unwrap();
+    let mark = dir.path().join("copies.redb.sync-failed");
+    (dir, mark)
+}
+
+#[tokio::test]
+async fn after_a_failed_fsync_nothing_is_repaired_before_the_file_is_written_again() {
+    let (dir, mark) = after_failed_fsync().await;
+    let open = || Store::open_replicas(dir.path(), &name(), &Clock::system());
+    let contents = || std::fs::read(dir.path().join(REPLICAS_FILE_NAME)).unwrap();
+    let before = contents();
+
+    // A mark that can't be removed interrupts the start just after the rewrite.
+    std::fs::create_dir(&mark).unwrap();
+    assert!(open().is_err());
+    assert!(contents() == before, "redb has changed the file first");
+
+    std::fs::remove_dir(&mark).unwrap();
+    std::fs::write(&mark, "").unwrap();
+    assert_eq!(all(&open().unwrap()), [(vec![1], Bytes::from_static(b"kept"))]);
+    assert!(!mark.exists());
+}
+
+#[tokio::test]
+async fn a_file_that_is_still_open_is_not_written_again() {
+    let (dir, mark) = after_failed_fsync().await;
+    let open = || Store::open_replicas(dir.path(), &name(), &Clock::system());
+    let _running = open().unwrap();
+
+    std::fs::write(&mark, "").unwrap();
+    assert!(matches!(open(), Err(StoreError::Locked { .. })));
+    assert!(mark.exists());
+}

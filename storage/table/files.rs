@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tumen_base::{clock, private_files, task};
+use tumen_base::{clock, durable, private_files, task};
 use tumen_core::storage::MemoryBudget;
 
 use super::cache::RowCache;
@@ -306,7 +306,7 @@ impl TableFiles {
                 crate::store::set_aside::link(&from, &to)?;
             }
         }
-        [&to, data_dir].into_iter().try_for_each(crate::store::set_aside::sync)
+        durable::sync(&to)
     }
 
     fn remove(&self, id: u64) {

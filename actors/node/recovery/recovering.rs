@@ -350,7 +350,7 @@ fn back_up_votes(previous: &Store, aside: Option<&Path>) -> Result<(), StartErro
     let copied = private_files::create_dir_all(aside).and_then(|()| {
         let name = file.file_name().unwrap_or_default();
         store::set_aside::copy(file, &aside.join(name))?;
-        sync_names(aside)
+        crate::durable::sync(aside)
     });
     copied.map_err(|error| {
         StartError::Store(format!("{} cannot be copied to {}: {error}", file.display(), aside.display()))
@@ -454,10 +454,5 @@ pub(crate) async fn set_aside(parts: &NodeParts, aside: &Path) -> io::Result<()>
     private_files::create_dir_all(aside)?;
     parts.runtime.replication.disk_writer().copy_to(aside).await.map_err(io::Error::other)?;
     parts.raft.copy_votes(aside).await.map_err(io::Error::other)?;
-    sync_names(aside)
-}
-
-/// Syncs the directory entries in `aside`, and those on the path to it from the data directory.
-fn sync_names(aside: &Path) -> io::Result<()> {
-    aside.ancestors().take(3).try_for_each(store::set_aside::sync)
+    crate::durable::sync(aside)
 }

@@ -253,8 +253,8 @@ struct Reader {
     /// `None` before the switch of formats.
     manifest: Option<Manifest>,
     segments: Replayed,
-    /// True if no acknowledged entry can be missing.
-    is_whole: bool,
+    /// Set if the journal may be missing entries that no fsync has covered, with the reason.
+    distrusted: Option<String>,
     /// True if even entries that were acknowledged after an fsync may be missing, unless the journal is whole.
     is_rolled_back: bool,
     /// Where this start has quarantined the files.
@@ -290,7 +290,7 @@ impl Reader {
             store,
             manifest,
             segments: segments.unwrap_or_default(),
-            is_whole: true,
+            distrusted: None,
             is_rolled_back: false,
             aside,
         };
@@ -311,13 +311,26 @@ impl Reader {
         self.manifest.as_ref().is_none_or(|manifest| manifest.is_migrating && !self.segments.has_gap)
     }
 
+    /// Returns whether the journal has every entry that was written to it.
+    const fn is_whole(&self) -> bool {
+        self.distrusted.is_none()
+    }
+
     fn distrust(&mut self, reason: &str) {
-        if std::mem::take(&mut self.is_whole) {
-            tracing::warn!(
-                data_dir = %self.dir.path_of("").display(), error = reason,
-                "replica journal is not usable: replicas that may be missing acknowledged entries get new store ids"
-            );
+        self.distrusted.get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// Reports that the journal may be missing entries that these replicas have acknowledged, and quarantines the run
+    /// files, which may still have some of them.
+    fn report_doubtful(&mut self, replicas: usize) -> Result<(), LoadFailure> {
+        tracing::warn!(
+            data_dir = %self.dir.path_of("").display(), error = self.distrusted.as_deref(), replicas,
+            "replica journal is not usable: replicas that may be missing acknowledged entries get new store ids"
+        );
+        if self.has_logs_in_store() && !run_files::files(&self.dir).is_empty() {
+            self.set_aside("the journal of the last run cannot be used, and may have further changes")?;
         }
+        Ok(())
     }
 
     fn set_aside(&mut self, reason: &str) -> Result<(), LoadFailure> {
@@ -400,7 +413,7 @@ impl Reader {
         // A disk error must abort the start, because unusable files are removed.
         run_files::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
         match run_files::recover(&self.dir, &self.store) {
-            Ok(mut missing) if self.is_whole => {
+            Ok(mut missing) if self.is_whole() => {
                 missing.retain(|partition, _| !self.segments.replicas.contains_key(partition));
                 self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
             }
@@ -408,13 +421,10 @@ impl Reader {
             Err(err) => self.distrust(&err.to_string()),
         }
 
-        if self.is_rolled_back && !self.is_whole {
+        if self.is_rolled_back && !self.is_whole() {
             // Persist the distrust. The next start no longer sees the torn commit, and this start may fail before it
             // has new store ids (K2).
             self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
-        }
-        if !self.is_whole && !run_files::files(&self.dir).is_empty() {
-            self.set_aside("the journal of the last run cannot be used, and may have further changes")?;
         }
         Ok(())
     }
@@ -493,6 +503,7 @@ impl Reader {
         let mut replicas = BTreeMap::new();
         let mut newest = 0;
         let mut damaged = Vec::new();
+        let mut doubtful = 0;
         let mut cleanup = Batch::new();
 
         for partition in all {
@@ -507,7 +518,8 @@ impl Reader {
             if let Some(mut found) = found {
                 let state = self.open_state(partition, &mut found)?;
                 newest = newest.max(found.contents.newest_state_number());
-                let trust = Trust { is_rolled_back: self.is_rolled_back, is_whole: self.is_whole };
+                let trust = Trust { is_rolled_back: self.is_rolled_back, is_whole: self.is_whole() };
+                doubtful += usize::from(trust.may_have_lost(found.acks));
                 let replica = restore_replica(
                     partition,
                     found,
@@ -531,12 +543,16 @@ impl Reader {
             }
         }
 
+        // A power cut costs nothing if all replicas acknowledge only after an fsync.
+        if doubtful > 0 || (self.is_rolled_back && !self.is_whole()) {
+            self.report_doubtful(doubtful)?;
+        }
         if self.files.has_damage() && self.files.has_unopened()? {
             self.set_aside(
                 "a table file is damaged or missing, and files that no state names may have its rows",
             )?;
         }
-        if !self.is_whole {
+        if !self.is_whole() {
             cleanup =
                 cleanup.remove(Keyspace::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
         }
@@ -552,7 +568,7 @@ impl Reader {
 
         let rebuilt = damaged.len() as u64;
         let previous = self.store.previous();
-        let is_whole = self.is_whole;
+        let is_whole = self.is_whole();
         tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
 
         let disk = Disk::new(self.store, journal, trimming, self.files, self.named_files, newest, rebuilt);
@@ -569,7 +585,7 @@ impl Reader {
         manifest.records = records;
         // Until the new store ids are on disk, a crash must not bring back the retired ones.
         manifest.machine_boot =
-            if self.is_whole { self.dir.machine_boot().unwrap_or_default() } else { String::new() };
+            if self.is_whole() { self.dir.machine_boot().unwrap_or_default() } else { String::new() };
         let batch = if self.segments.has_gap {
             // No replica relies on the missing records.
             self.store.put_records_unknown(manifest.put(Batch::new()))
@@ -594,7 +610,7 @@ impl Reader {
         let run = self.store.boot();
         let mut writes = Vec::new();
         let journal = Journal::with_run_files(self.dir.clone(), run)?;
-        if !self.is_whole {
+        if !self.is_whole() {
             for replica in replicas.values() {
                 let taken = replica.take_write(false, batch);
                 batch = taken.batch;
@@ -676,6 +692,13 @@ fn restore_replica(
 struct Trust {
     is_rolled_back: bool,
     is_whole: bool,
+}
+
+impl Trust {
+    /// Returns whether a replica with this policy may be missing entries that it has acknowledged.
+    fn may_have_lost(self, acks: AckPolicy) -> bool {
+        !self.is_whole && (self.is_rolled_back || acks != AckPolicy::AfterDisk)
+    }
 }
 
 /// Reads a state of this position. If this program can't read it, the bytes still count as before, and replicas that

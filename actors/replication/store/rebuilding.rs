@@ -23,7 +23,8 @@ use super::records::{self, CLUSTER_KEY, CLUSTER_SINCE_KEY, DISTRUSTED_KEY, SNAPS
 use super::snapshot;
 use crate::clock::Clock;
 use crate::codec;
-use crate::store::{Batch, Keyspace, NewReplicasFile, Pages, REPLICAS_FILE_NAME, set_aside};
+use crate::durable;
+use crate::store::{Batch, Keyspace, NewReplicasFile, Pages, REPLICAS_FILE_NAME};
 
 /// Name of the new file until it is complete.
 const DRAFT_NAME: &str = "copies.redb.rebuilt";
@@ -37,7 +38,7 @@ pub(super) fn replace(dir: &Path, node: &NodeName, clock: Clock) -> io::Result<(
     } else {
         fs::remove_file(file)?;
     }
-    set_aside::sync(dir)
+    durable::sync(dir)
 }
 
 /// Writes the usable records of the file `damaged` into the new file `to`. `false`: there are none, and nothing was written.

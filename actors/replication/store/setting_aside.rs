@@ -82,7 +82,7 @@ pub(super) fn keep_all_files(path: &Path, reason: &str) -> io::Result<PathBuf> {
         for file in set_aside::paths_in(&path.join(TABLES_DIR))?.into_iter().filter(|file| !file.is_dir()) {
             set_aside::link(&file, &tables.join(file.file_name().unwrap_or_default()))?;
         }
-        set_aside::sync(&tables)
+        crate::durable::sync(&tables)
     })
 }
 
@@ -91,7 +91,7 @@ pub(super) fn handle_started(dir: &DataDir) -> io::Result<()> {
     let DataDir::Real(path) = dir else { return Ok(()) };
     for copy in copies_of_this_start(path)? {
         fs::remove_file(copy.join(STARTING_FILE))?;
-        set_aside::sync(&copy)?;
+        crate::durable::sync(&copy)?;
     }
     Ok(())
 }

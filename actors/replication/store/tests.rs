@@ -467,3 +467,28 @@ async fn replicas_that_are_saved_together_share_one_append_and_one_fsync() {
         world.medium.kill_after(4);
     }
 }
+
+#[tokio::test]
+async fn a_power_cut_just_after_the_first_start_is_no_damage() {
+    let World { kinds, .. } = World::new(1);
+    let temporary = tempfile::tempdir().unwrap();
+    let [running, after_cut] = ["running", "after-cut"].map(|name| temporary.path().join(name));
+    let open = async |path: &std::path::Path| {
+        let dir = DataDir::Real(path.to_owned());
+        let budget = MemoryBudget::default();
+        loading::open(&dir, &name(), &kinds, &Config::default(), budget, Clock::system(), None).await.unwrap()
+    };
+    let _first = open(&running).await;
+
+    // Only the store has had an fsync, so the other files are empty.
+    std::fs::create_dir(&after_cut).unwrap();
+    for name in DataDir::Real(running.clone()).names().unwrap() {
+        let is_synced = name == crate::store::REPLICAS_FILE_NAME;
+        let contents = if is_synced { std::fs::read(running.join(&name)).unwrap() } else { Vec::new() };
+        std::fs::write(after_cut.join(name), contents).unwrap();
+    }
+    assert!(!tumen_storage::compat::run_files::files(&DataDir::Real(after_cut.clone())).is_empty());
+
+    let _second = open(&after_cut).await;
+    assert_eq!(crate::store::set_aside::list(&after_cut).unwrap(), []);
+}

@@ -95,21 +95,13 @@ impl LsmEngine {
         };
         Self { dir, shared: Arc::new(shared) }
     }
-
-    fn create_dir(&self) -> io::Result<()> {
-        if !self.dir.try_exists()? {
-            private_files::create_dir_all(&self.dir)?;
-            self.dir.parent().map_or(Ok(()), crate::store::set_aside::sync)?;
-        }
-        Ok(())
-    }
 }
 
 impl Engine for LsmEngine {
     fn create(&self, id: u64) -> Result<Box<dyn FileWriter>> {
         let path = self.dir.join(file_name(id));
         let failed = |error: io::Error| TableError::of_write(path.display(), &error);
-        self.create_dir().map_err(failed)?;
+        private_files::create_dir_all(&self.dir).map_err(failed)?;
         let writer = Writer::new(path.clone(), id, 0).map_err(|error| failed(io_error(error)))?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
         Ok(Box::new(LsmWriter {

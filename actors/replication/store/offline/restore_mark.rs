@@ -10,9 +10,8 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::ids::{Epoch, PartitionId};
 
-use crate::store::set_aside;
 use crate::table::OlderRows;
-use crate::{codec, private_files};
+use crate::{codec, durable, private_files};
 
 /// The marks of a restore without the rows that may be outdated, and with them.
 const FILES: [&str; 2] = ["restored", "restored-older-rows"];
@@ -41,8 +40,7 @@ impl RestoreMark {
         let mut file = private_files::create(&dir.join(DRAFT))?;
         file.write_all(&codec::encode_state(self).map_err(io::Error::other)?)?;
         file.sync_all()?;
-        fs::rename(dir.join(DRAFT), dir.join(FILES[usize::from(self.has_older_rows)]))?;
-        set_aside::sync(dir)
+        durable::rename(&dir.join(DRAFT), &dir.join(FILES[usize::from(self.has_older_rows)]))
     }
 
     /// Removes the marks of a directory.

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tumen::http::shapes::MissingData;
 use tumen::text::{self, TextError};
+use tumen_actors::durable;
 
 use super::create::{bar, now_ms};
 use crate::commands::client::CliError;
@@ -220,7 +221,8 @@ impl NewArchive {
     pub(crate) fn new(dir: &Path) -> Result<Self, CliError> {
         refuse_url(dir)?;
         let created_dir = !dir.exists();
-        fs::create_dir_all(dir).map_err(file_error(dir))?;
+        // The umask decides, because another user's program may upload the backup.
+        durable::create_dir_all(dir, 0o777).map_err(file_error(dir))?;
         if fs::read_dir(dir).map_err(file_error(dir))?.next().is_some() {
             let reason = if dir.join(MANIFEST).exists() || dir.join(INCOMPLETE).exists() {
                 "the directory already contains a backup; choose another one"
@@ -256,8 +258,9 @@ impl NewArchive {
         file.write_all(&json).and_then(|()| file.write_all(b"\n")).map_err(file_error(&partial))?;
         file.sync_all().map_err(file_error(&partial))?;
         let name = if manifest.missing.is_empty() { MANIFEST } else { INCOMPLETE };
-        fs::rename(&partial, self.dir.join(name)).map_err(file_error(&partial))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(file_error(&self.dir))
+        // The names of the other files come first, so that no manifest lists a file that a power cut has taken.
+        durable::sync(&self.dir).map_err(file_error(&self.dir))?;
+        durable::rename(&partial, &self.dir.join(name)).map_err(file_error(&partial))
     }
 
     /// Removes the files written so far.

@@ -152,7 +152,7 @@ fn write_file(export: &WithGaps<ClusterState>, path: &Path) -> Result<String, Cl
     let mut to = BufWriter::new(File::create(&partial).map_err(at)?);
     write(export, &mut to).map_err(at)?;
     to.into_inner().map_err(|err| at(err.into_error()))?.sync_all().map_err(at)?;
-    std::fs::rename(&partial, &path).map_err(at)?;
+    tumen_actors::durable::rename(&partial, &path).map_err(at)?;
 
     let state = &export.data;
     let changed = match state.kv.iter().filter(|kv| !kv.exact).count() {
