@@ -77,7 +77,7 @@ pub use self::mending::Gaps;
 pub use self::merge::{Hold, Merge};
 use self::overlay::Overlay;
 pub use self::readable::{OlderRows, ReadableTable};
-pub use self::reader::{Lookup, Reader};
+pub use self::reader::{Lookup, Reader, Seen};
 pub use self::reads::ReminderOrder;
 pub use self::rewrite::Rewrite;
 pub use self::rows::Rows;

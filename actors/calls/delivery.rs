@@ -187,6 +187,8 @@ pub struct Delivery {
     /// True if the runtime rejected the message. The idempotency key then stays unused, unless [`Self::outside`]
     /// forbids running the handler again.
     pub(crate) is_refused: bool,
+    /// How much of its partition's log the reply depends on. Only a query of one key narrows it.
+    pub(crate) seen: crate::table::Seen,
     /// What the message's handler may have done outside its actor.
     pub(crate) outside: Outside,
     /// True if the message comes from another node that reads failures as tagged fields.
@@ -263,6 +265,7 @@ impl Delivery {
             batch_place: None,
             run: None,
             is_refused: false,
+            seen: crate::table::Seen::Logged,
             outside: Outside::Nothing,
             reads_fields: false,
             place: None,

@@ -93,6 +93,11 @@ pub trait RunningWorker: Send + 'static {
         None
     }
 
+    /// Returns how much of the log the reply to the last message depends on. Called once after each handler.
+    fn take_seen(&mut self) -> crate::table::Seen {
+        crate::table::Seen::Logged
+    }
+
     /// Returns whether the last message failed before the application's handler began.
     fn has_refused(&self) -> bool {
         false

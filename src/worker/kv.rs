@@ -326,7 +326,7 @@ impl Handle<CompareAndSet> for Kv {
 impl Query<Get> for Kv {
     fn query(&self, get: Get) -> Result<Option<Kept>> {
         check_key(&get.key)?;
-        Ok(self.values.get(&get.key)?.as_ref().map(kept_in))
+        Ok(self.values.get_alone(&get.key)?.as_ref().map(kept_in))
     }
 }
 

@@ -14,6 +14,7 @@ use tumen_actors::calls::state_machine::{
 use tumen_actors::calls::worker::GuardedMachine;
 use tumen_actors::calls::{MachineError, MergeError, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::{Failure, StopSignal};
+use tumen_actors::table::Seen;
 use tumen_actors::tasks::Tasks;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
@@ -250,6 +251,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
 
     fn set_key(&mut self, key: Option<Bytes>) {
         self.running.set_key(key);
+    }
+
+    fn take_seen(&mut self) -> Seen {
+        self.running.worker.table_values().map_or(Seen::Logged, Values::take_seen)
     }
 
     fn has_refused(&self) -> bool {

@@ -40,6 +40,16 @@ pub enum Lookup<R> {
     InFiles,
 }
 
+/// How much of the log a read depends on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Seen {
+    /// Only rows that are committed, and that no logged entry changes. The reply need not wait for the log (R9).
+    Committed,
+    /// Anything up to the end of the log.
+    #[default]
+    Logged,
+}
+
 /// Entities or values.
 pub(super) trait Keyed: Cacheable {
     fn logged(overlay: &Overlay) -> &foldhash::HashSet<Self>;
@@ -75,6 +85,33 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn entity(&self, id: &str) -> Lookup<EntityRecord> {
         self.find(id.as_bytes())
+    }
+
+    /// What a read of an entity and its collections sees. `stored` is the record that was found under this lock.
+    #[inline]
+    pub fn seen_in_entity(&self, id: &str, stored: Option<&EntityRecord>) -> Seen {
+        self.seen(|logged| {
+            let has_items = |record: &EntityRecord| {
+                !logged.collections.is_empty()
+                    && record.collections().any(|id| logged.collections.contains_key(&id))
+            };
+            logged.entities.contains(id.as_bytes()) || stored.is_some_and(has_items)
+        })
+    }
+
+    /// What a read of one key of the key-value store sees.
+    #[inline]
+    pub(super) fn seen_in_value(&self, key: &[u8]) -> Seen {
+        self.seen(|logged| logged.values.contains(key))
+    }
+
+    #[inline]
+    fn seen(&self, is_written: impl FnOnce(&Overlay) -> bool) -> Seen {
+        match self.logged() {
+            Some(logged) if !is_written(logged) => Seen::Committed,
+            // Without its overlay, a reader can't tell whether the committed rows are the newest.
+            Some(_) | None => Seen::Logged,
+        }
     }
 
     /// Lets the processor load the committed records of entities, ahead of their lookups or their next writes.

@@ -14,7 +14,7 @@ use tumen_core::table::{CollectionId, Row};
 use super::buffer::Buffer;
 use super::checkpoint::times_of;
 use super::error::{Result, TableError};
-use super::reader::{Keyed, Lookup, Reader};
+use super::reader::{Keyed, Lookup, Reader, Seen};
 use super::row_set::AnyRow;
 use super::rows::Rows;
 use super::scan::{Entities, Scan, Values};
@@ -37,23 +37,51 @@ impl Table {
         self.find_entity(id, |_, record| record)
     }
 
+    /// The record of an entity, and what a read of it and its collections sees.
+    pub fn entity_for_query(&self, id: &str) -> Result<(Option<EntityRecord>, Seen)> {
+        self.find_entity(id, |reader, record| {
+            let seen = reader.seen_in_entity(id, record.as_ref());
+            (record, seen)
+        })
+    }
+
     /// A row of the key-value store.
     #[inline]
     pub fn value(&self, key: &[u8]) -> Result<Option<Row>> {
+        self.find_value(key, |_, row| row)
+    }
+
+    /// A row of the key-value store, and what that read has seen.
+    #[inline]
+    pub fn value_for_query(&self, key: &[u8]) -> Result<(Option<Row>, Seen)> {
+        self.find_value(key, |reader, row| (row, reader.seen_in_value(key)))
+    }
+
+    #[inline]
+    fn find_value<T>(&self, key: &[u8], then: impl FnOnce(&Reader<'_>, Option<Row>) -> T) -> Result<T> {
         let read = |stored: &Stored| {
             let value = stored.get(&cell::key(&[cell::VALUE], key))?;
             Ok(value.map_or_else(|| Row::deletion(key), |value| Row::put(key, &[&value])))
         };
-        self.find(key, read, |_, row| row)
+        self.find(key, read, then)
     }
 
     /// An entity, and a table that keeps the items of its collections as they are at that moment.
     pub fn entity_with_items(&self, id: &str) -> Result<Option<(EntityRecord, Self)>> {
+        self.find_entity(id, |reader, record| Some(self.with_items(reader, record?)))
+    }
+
+    /// As [`Self::entity_with_items`], together with what a read of both sees.
+    pub fn entity_with_items_for_query(&self, id: &str) -> Result<(Option<(EntityRecord, Self)>, Seen)> {
         self.find_entity(id, |reader, record| {
-            let record = record?;
-            let items = if record.has_collections() { self.items_of(reader, &record) } else { self.clone() };
-            Some((record, items))
+            let seen = reader.seen_in_entity(id, record.as_ref());
+            (record.map(|record| self.with_items(reader, record)), seen)
         })
+    }
+
+    fn with_items(&self, reader: &Reader<'_>, record: EntityRecord) -> (EntityRecord, Self) {
+        let items = if record.has_collections() { self.items_of(reader, &record) } else { self.clone() };
+        (record, items)
     }
 
     #[inline]

@@ -85,9 +85,9 @@ impl EntityHost {
         self.run_query(delivery, message);
     }
 
-    fn run_query(&self, delivery: Delivery, method: MessageId) {
+    fn run_query(&self, mut delivery: Delivery, method: MessageId) {
         let begun_at = Instant::now();
-        let reply = self.partition.records.query_all(std::slice::from_ref(&delivery)).pop().flatten();
+        let reply = self.partition.records.query_all(std::slice::from_mut(&mut delivery)).pop().flatten();
         self.partition
             .supervised
             .actor_tracker()

@@ -129,7 +129,7 @@ impl EntityHost {
                 (Ok(()), _) if delivery.is_session_request() => {
                     self.partition.log.handle_session_request(delivery);
                 }
-                (Ok(()), _) => match self.handle_read(&delivery) {
+                (Ok(()), _) => match self.handle_read(&mut delivery) {
                     Some(reply) => reads.push(PendingReply { delivery, reply }),
                     None => for_files.push(delivery),
                 },
@@ -148,7 +148,7 @@ impl EntityHost {
     }
 
     /// Responds to a read from memory. Returns `None` if the response may have to read files.
-    fn handle_read(&self, delivery: &Delivery) -> Option<Reply> {
+    fn handle_read(&self, delivery: &mut Delivery) -> Option<Reply> {
         let message = delivery.message;
         let body = &delivery.body;
         match message {
@@ -160,7 +160,7 @@ impl EntityHost {
             EXPORT if self.needs_consistent_snapshot(body) => {
                 Some(Err(RejectReason::NeedsConsistentSnapshot.error(NEEDS_CONSISTENT_SNAPSHOT)))
             }
-            QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
+            QUERY => self.partition.records.query_all(std::slice::from_mut(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
                 Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))
             }
@@ -180,7 +180,7 @@ impl EntityHost {
 
     /// Handles a batch that contains only queries.
     fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
-        let replies = self.partition.records.query_all(&batch);
+        let replies = self.partition.records.query_all(&mut batch);
         let log = &self.partition.log;
 
         if replies.iter().any(Option::is_none) {

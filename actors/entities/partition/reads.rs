@@ -22,7 +22,7 @@ use super::unreadable::UnreadableEntities;
 use crate::alarm::Alarm;
 use crate::call_chain;
 use crate::calls::delivery::{Delivery, PendingReply};
-use crate::table::{Table, TableError};
+use crate::table::{Seen, Table, TableError};
 
 /// Number of records that one job reads. They share one hand-off to a reader thread.
 const READ_TOGETHER: usize = 16;
@@ -137,17 +137,17 @@ impl Reads {
                 .map(|delivery| (delivery.message, delivery.body.clone(), delivery.callers.clone()))
                 .collect();
             let respond = move |(message, body, callers): (_, Bytes, _)| match message {
-                EXPORT => exports.handle(now, &store.table, &body),
+                EXPORT => (exports.handle(now, &store.table, &body), Seen::Logged),
                 _ => call_chain::answering(&callers, || store.query_beside_handlers(message, body)),
             };
 
             self.start_then(
                 move |_| bodies.into_iter().map(respond).collect(),
-                |replies: Vec<Reply>| {
-                    let responses = group
-                        .into_iter()
-                        .zip(replies)
-                        .map(|(delivery, reply)| PendingReply { delivery, reply });
+                |replies: Vec<(Reply, Seen)>| {
+                    let responses = group.into_iter().zip(replies).map(|(mut delivery, (reply, seen))| {
+                        delivery.seen = seen;
+                        PendingReply { delivery, reply }
+                    });
                     Finished::Answers(responses.collect())
                 },
             );

@@ -24,7 +24,7 @@ use crate::clock;
 use crate::codec::STATE_LEN_MAX;
 use crate::entities::kind::EntityKinds;
 use crate::entities::replies::malformed;
-use crate::table::{Lookup, Reader, Table, from_caches};
+use crate::table::{Lookup, Reader, Seen, Table, from_caches};
 
 /// Maximum length of a partition's entities and collections, in bytes, if they have to fit into a state snapshot
 /// together with the other workers.
@@ -93,42 +93,55 @@ impl Records {
     }
 
     /// Runs a batch of queries. Their lookups run back to back, so that the cache misses overlap. `None` means that the
-    /// query has to wait for the disk.
-    pub(crate) fn query_all(&self, batch: &[Delivery]) -> Vec<Option<Reply>> {
+    /// query has to wait for the disk. Each delivery records what its query has seen.
+    pub(crate) fn query_all(&self, batch: &mut [Delivery]) -> Vec<Option<Reply>> {
         let mut replies = Vec::with_capacity(batch.len());
-        for group in batch.chunks(LOOKUPS_TOGETHER) {
-            let queries: [_; LOOKUPS_TOGETHER] =
-                std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
-            let ids: SmallVec<[_; LOOKUPS_TOGETHER]> =
-                queries.iter().flatten().map(|query| query.id.as_bytes()).collect();
-
-            let reader = self.read();
-            reader.warm_up_entities(&ids);
-            let stored = queries.each_ref().map(|query| {
-                match query.as_ref().map_or(Lookup::Found(None), |query| reader.entity(query.id)) {
-                    Lookup::Found(Some(record)) if record.has_collections() && reader.has_files() => None,
-                    Lookup::Found(stored) => Some(stored),
-                    Lookup::InFiles => None,
-                }
-            });
-            // Queries run the application's code, and lock the table again to read collections.
-            drop(reader);
-
-            replies.extend(queries.iter().zip(stored).zip(group).map(|((query, stored), delivery)| {
-                let Some(query) = query else { return Some(Err(malformed())) };
-                call_chain::answering(&delivery.callers, || match stored {
-                    Some(stored) => Some(self.answer(query, stored.as_ref())),
-                    None => self.respond_from_caches(query),
-                })
-            }));
+        for group in batch.chunks_mut(LOOKUPS_TOGETHER) {
+            let mut seen = [Seen::Logged; LOOKUPS_TOGETHER];
+            self.query_group(group, &mut seen, &mut replies);
+            group.iter_mut().zip(seen).for_each(|(delivery, seen)| delivery.seen = seen);
         }
         replies
     }
 
-    fn respond_from_caches(&self, query: &Envelope<'_>) -> Option<Reply> {
-        let stored = from_caches(|| self.table().entity(query.id))?.ok()?;
+    #[inline]
+    fn query_group(&self, group: &[Delivery], seen: &mut [Seen], replies: &mut Vec<Option<Reply>>) {
+        let queries: [_; LOOKUPS_TOGETHER] = std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
+        let ids: SmallVec<[_; LOOKUPS_TOGETHER]> =
+            queries.iter().flatten().map(|query| query.id.as_bytes()).collect();
+
+        let reader = self.read();
+        reader.warm_up_entities(&ids);
+        let stored = queries.each_ref().map(|query| {
+            let id = query.as_ref()?.id;
+            match reader.entity(id) {
+                Lookup::Found(Some(record)) if record.has_collections() && reader.has_files() => None,
+                Lookup::Found(stored) => Some((reader.seen_in_entity(id, stored.as_ref()), stored)),
+                Lookup::InFiles => None,
+            }
+        });
+        // Queries run the application's code, and lock the table again to read collections. Only this worker logs
+        // entities, so no write can come in between.
+        drop(reader);
+
+        for (((query, stored), delivery), seen) in queries.iter().zip(stored).zip(group).zip(seen) {
+            let Some(query) = query else {
+                replies.push(Some(Err(malformed())));
+                continue;
+            };
+            let answered = call_chain::answering(&delivery.callers, || match stored {
+                Some((seen, stored)) => Some((self.answer(query, stored.as_ref()), seen)),
+                None => self.respond_from_caches(query),
+            });
+            *seen = answered.as_ref().map_or(Seen::Logged, |(_, seen)| *seen);
+            replies.push(answered.map(|(reply, _)| reply));
+        }
+    }
+
+    fn respond_from_caches(&self, query: &Envelope<'_>) -> Option<(Reply, Seen)> {
+        let (stored, seen) = from_caches(|| self.table().entity_for_query(query.id))?.ok()?;
         let reply = from_caches(|| self.store.answer(query, stored.as_ref()))?;
-        Some(reply.inspect_err(|_| self.check_readable(stored.as_ref())))
+        Some((reply.inspect_err(|_| self.check_readable(stored.as_ref())), seen))
     }
 
     /// Handles a read-only request.

@@ -38,7 +38,7 @@ use crate::codec;
 use crate::entities::kind::{EntityKinds, EntityType};
 use crate::entities::replies::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::supervision::{ActorTracker, Count, Fault, Panic, catch_panic};
-use crate::table::{self, Table, TableError};
+use crate::table::{self, Seen, Table, TableError};
 use crate::usage::Receiver;
 
 /// Returns the kind of worker that runs these kinds of entity.
@@ -149,17 +149,20 @@ impl EntityStore {
         })
     }
 
-    /// Like [`StateMachine::query`], but safe while handlers are changing the entities.
-    pub(crate) fn query_beside_handlers(&self, message: MessageId, body: Bytes) -> Reply {
+    /// Like [`StateMachine::query`], but safe while handlers are changing the entities. Also returns what it has seen.
+    pub(crate) fn query_beside_handlers(&self, message: MessageId, body: Bytes) -> (Reply, Seen) {
         if message != QUERY {
-            return self.query(message, body);
+            return (self.query(message, body), Seen::Logged);
         }
-        let query = Envelope::decode(&body).ok_or_else(malformed)?;
+        let Some(query) = Envelope::decode(&body) else { return (Err(malformed()), Seen::Logged) };
         // A handler may be logged during the query, so record and items are taken at one moment.
-        match self.table.entity_with_items(query.id)? {
-            Some((record, table)) => Self { kinds: self.kinds.clone(), table, worker: self.worker.clone() }
-                .answer(&query, Some(&record)),
-            None => self.answer(&query, None),
+        match self.table.entity_with_items_for_query(query.id) {
+            Ok((Some((record, table)), seen)) => {
+                let copy = Self { kinds: self.kinds.clone(), table, worker: self.worker.clone() };
+                (copy.answer(&query, Some(&record)), seen)
+            }
+            Ok((None, seen)) => (self.answer(&query, None), seen),
+            Err(error) => (Err(error.into()), Seen::Logged),
         }
     }
 

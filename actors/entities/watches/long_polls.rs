@@ -11,12 +11,12 @@ use tumen_core::partitions::request::CallError;
 
 use super::events;
 use crate::call_chain;
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Delivery, PendingReply};
 use crate::codec;
 use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
-use crate::table::Table;
+use crate::table::{Seen, Table};
 
 /// Number of requests that can wait in a partition. Further ones are `Overloaded`, and their readers ask again after a pause.
 const PARKED_MAX: usize = 4096;
@@ -108,15 +108,22 @@ pub(crate) fn handle_query(partition: &Partition, messages: &mut MessageStore, m
     let body = delivery.take_body();
     let last = Envelope::decode(&body).map(|query| {
         let table = partition.records.table();
-        events::last_id(table, table.entity(query.id)?.as_ref())
+        let (stored, seen) = table.entity_for_query(query.id)?;
+        delivery.seen = seen;
+        events::last_id(table, stored.as_ref())
     });
     let reply = call_chain::answering(&delivery.callers, || {
         partition.records.handle_read(partition.now.instant, QUERY, body)
     });
+    let reply = reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply)));
+
+    // The reply names an event, which no failover may undo, even in `async`.
+    if delivery.seen == Seen::Committed && partition.log.has_quorum_for_commits() {
+        partition.log.finish_reads(vec![PendingReply { delivery, reply }]);
+        return partition.log.flush();
+    }
     messages.activate();
-    messages
-        .quorum
-        .hold(delivery, reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply))));
+    messages.quorum.hold(delivery, reply);
 }
 
 /// Returns a job that brings the rows for a watcher's request into the caches.

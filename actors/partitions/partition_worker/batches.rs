@@ -468,6 +468,7 @@ fn finish_replicated(
 ) -> bool {
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     let changed = !changes.is_empty();
+    delivery.seen = worker.take_seen();
     let is_withheld = matches!(handled, Err(Interrupted::Failed(_) | Interrupted::Refused));
 
     let reply = match handled {

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::backup::KeyOrder;
+use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::messages::MessageLocation;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
@@ -137,6 +138,14 @@ impl WorkerLog {
         self.services.replicas.kinds().cluster_kinds()
     }
 
+    /// The first epoch after the partition's last accepted loss. Zero if it has had none.
+    pub(crate) fn last_loss(&self) -> Epoch {
+        let snapshot = self.services.local.newest_snapshot();
+        snapshot.map_or(Epoch::ZERO, |snapshot| {
+            AcceptedLosses::recorded_in(&snapshot).last_of(self.fence.partition)
+        })
+    }
+
     /// Creates a buffer whose changes go to this log.
     pub fn change_buffer(&self) -> ChangeBuffer {
         ChangeBuffer::new(self.kind(), Arc::new(self.clone()))
@@ -199,7 +208,7 @@ impl WorkerLog {
             return;
         }
         match PrimaryState::serving(self.replica.lock_primary().as_deref_mut(), &self.fence) {
-            Ok(primary) => primary.finish_reads(self.kind, reads),
+            Ok(primary) => reads.into_iter().for_each(|read| primary.finish_read(self.kind, read)),
             Err(err) => reads.into_iter().for_each(|read| read.delivery.reply(Err(err.clone()))),
         }
     }
@@ -214,6 +223,11 @@ impl WorkerLog {
         (self.services.storage.write_journal([&self.replica])
             && self.services.local.may_reply(self.replica.partition))
         .then_some(end)
+    }
+
+    /// Returns whether a write quorum has everything that is committed, so that no failover undoes it in any mode.
+    pub(crate) fn has_quorum_for_commits(&self) -> bool {
+        self.replica.lock_primary().is_some_and(|primary| primary.has_quorum_for_commits())
     }
 
     /// Returns the end of the log, and a channel that receives when a write quorum has it, in every mode. `None`: the end is

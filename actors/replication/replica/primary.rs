@@ -36,6 +36,7 @@ use crate::maintenance_timer;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
 use crate::replication::phases::{PhaseProgress, Phases};
+use crate::table::Seen;
 
 /// The part of a replica that exists while it is primary.
 pub(crate) struct PrimaryState {
@@ -331,6 +332,11 @@ impl PrimaryState {
             self.open_requests.handle_unchanged(self.logic.own_replica().last(), identity, &reply);
         }
 
+        if delivery.seen == Seen::Committed && !is_logged && !has_logged_steps {
+            self.finish_read(kind, PendingReply { delivery, reply });
+            return Ok(());
+        }
+
         // Even a handler that changed nothing may have read what earlier entries wrote.
         let depends_on = self.logic.own_replica().last();
         let held_reply = HeldReply { depends_on, delivery, reply, changed: is_logged || has_logged_steps };
@@ -377,19 +383,25 @@ impl PrimaryState {
         needs_no_peer && self.logic.has_writes()
     }
 
-    /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
-    pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<PendingReply>) {
-        let depends_on = self.logic.own_replica().last();
-        let held = reads.into_iter().map(|PendingReply { delivery, reply }| HeldReply {
-            depends_on,
-            delivery,
-            reply,
-            changed: false,
-        });
-        if self.replies_immediately(kind) || depends_on.sequence <= self.logic.commit_index() {
-            self.immediate_replies.extend(held);
+    /// Returns whether a write quorum has every committed entry. In `async`, entries commit before that.
+    pub(crate) fn has_quorum_for_commits(&self) -> bool {
+        self.logic.commit_index() <= self.logic.quorum_index()
+    }
+
+    /// Holds a reply that changed nothing until the entries that it may have seen are committed (R9).
+    pub(crate) fn finish_read(&mut self, kind: KindIndex, PendingReply { delivery, reply }: PendingReply) {
+        let log = self.logic.own_replica();
+        let committed = match (self.committed_end(kind), delivery.seen) {
+            (Some(end), _) => Some(end),
+            (None, Seen::Committed) => Some(position_of(log, self.logic.commit_index())),
+            (None, Seen::Logged) => None,
+        };
+
+        let held = HeldReply { depends_on: committed.unwrap_or(log.last()), delivery, reply, changed: false };
+        if committed.is_some() {
+            self.immediate_replies.push(held);
         } else {
-            held.for_each(|held| self.held_replies.push(held));
+            self.held_replies.push(held);
         }
     }
 

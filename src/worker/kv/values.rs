@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tumen_actors::calls::delivery::Delivery;
-use tumen_actors::table::{Reader, TABLE_LEN_MAX, Table, TableError, from_caches};
+use tumen_actors::table::{Reader, Seen, TABLE_LEN_MAX, Table, TableError, from_caches};
 use tumen_core::encoding::decode_positional;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::table::values::ValueRow;
@@ -35,6 +35,8 @@ pub struct Values {
     /// On the primary: the newest version, that of these writes included.
     version: u64,
     failure: Mutex<Option<TableError>>,
+    /// On the primary: what the running handler has seen.
+    seen: Mutex<Seen>,
 }
 
 impl Values {
@@ -116,10 +118,21 @@ impl Values {
     pub(super) fn get(&self, key: &[u8]) -> crate::Result<Option<Row>> {
         match self.unlogged.iter().rfind(|row| row.key() == key) {
             Some(row) => Ok((!row.is_deletion()).then(|| row.clone())),
-            None => {
-                self.table.value(key).map_err(|error| crate::Error::Storage(CallError::from(error).into()))
-            }
+            None => self.table.value(key).map_err(storage_error),
         }
+    }
+
+    /// Like [`Self::get`], for a query that reads nothing else. Its reply then waits only for writes of this key.
+    pub(super) fn get_alone(&self, key: &[u8]) -> crate::Result<Option<Row>> {
+        debug_assert!(self.unlogged.is_empty(), "a query runs between handlers");
+        let (row, seen) = self.table.value_for_query(key).map_err(storage_error)?;
+        *self.seen.lock() = seen;
+        Ok(row)
+    }
+
+    /// Returns what the last handler has seen.
+    pub(crate) fn take_seen(&mut self) -> Seen {
+        std::mem::take(self.seen.get_mut())
     }
 
     /// Number of bytes by which the partition may still grow.
@@ -160,6 +173,10 @@ impl Values {
     fn failure(&self) -> MutexGuard<'_, Option<TableError>> {
         self.failure.lock()
     }
+}
+
+fn storage_error(error: TableError) -> crate::Error {
+    crate::Error::Storage(CallError::from(error).into())
 }
 
 /// The value in a row. It shares the row's bytes.
