@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::cursor::{Change, Cursor, Delivered, Unread, next_position};
 use super::indexes;
-use crate::ids::{Epoch, NodeName};
+use crate::ids::{Epoch, Generation, NodeName};
 use crate::partitions::request::MessageId;
 use crate::table::{CollectionId, Row};
 use crate::wire::StableHasher;
@@ -103,6 +103,17 @@ pub struct Registration {
     pub started_until: Option<String>,
     /// Time since which the primaries' programs don't have the projection.
     pub removed_at: Option<UnixMillis>,
+    /// The cluster's generation in `epoch`. `None`: an older version has written the row.
+    #[serde(default)]
+    pub generation: Option<Generation>,
+    /// Set if the projection was removed at this time, and the partition has stopped recording deletions for it. It stays
+    /// until the version changes.
+    #[serde(default)]
+    pub missed_deletions_since: Option<UnixMillis>,
+    /// True if the read model may have rows of entities that the partition no longer knows. The projection then starts over
+    /// with each new entity, because the entity may have the key of such a row.
+    #[serde(default)]
+    pub may_have_orphans: bool,
 }
 
 impl Registration {
@@ -125,6 +136,19 @@ impl Registration {
     /// Lets it start over with all entities.
     pub fn start_over(&mut self) {
         self.started_until = Some(String::new());
+    }
+
+    /// Returns whether the partition may have lost changes that the projection has read (J10). `last_loss` is the first
+    /// epoch after the partition's last accepted loss.
+    pub fn precedes_loss(&self, generation: Generation, last_loss: Epoch) -> bool {
+        self.epoch < last_loss || self.generation.is_some_and(|own| own != generation)
+    }
+
+    /// Stops recording the changed entities for a removed projection.
+    pub fn expire(&mut self) {
+        self.missed_deletions_since = self.removed_at;
+        self.may_have_orphans = true;
+        self.start_over();
     }
 }
 

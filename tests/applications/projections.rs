@@ -1,6 +1,7 @@
 //! Projections get each change of each entity in order, through outages, deletions and deploys.
 
 mod application;
+mod losses;
 mod rollbacks;
 
 use tokio::time::sleep;
@@ -222,18 +223,41 @@ async fn a_rollback_holds_nothing_back_and_loses_nothing_unnoticed() {
 }
 
 #[tokio::test]
-async fn a_removed_projection_is_forgotten_after_a_day() {
+async fn a_projection_that_returns_after_a_day_is_reported_until_its_version_changes() {
     let (cluster, database) = start(Some(1)).await;
-    add(&cluster, "kept", [1]).await;
-    add(&cluster, "deleted", [1]).await;
+    for key in ["kept", "deleted", "reused"] {
+        add(&cluster, key, [1]).await;
+    }
     catch_up(&cluster).await;
 
     recreate(&cluster, database.program(None)).await;
     cart(&cluster, "deleted").erase().await.unwrap();
+    cart(&cluster, "reused").erase().await.unwrap();
     cluster.advance(25 * 3600 * SECOND).await;
+    let is_stuck = || cluster.node(0).health().reasons.iter().any(|it| it.code() == "projection_stuck");
+    assert!(!is_stuck(), "a projection may stay removed");
 
     recreate(&cluster, database.program(Some(1))).await;
-    catch_up(&cluster).await;
+    add(&cluster, "reused", [5]).await;
+    // The report outlasts a restart.
+    for _ in 0..2 {
+        sleep(5 * SECOND).await;
+        assert!(is_stuck());
+        let status = cluster.node(0).admin().projections().await.unwrap().remove(0);
+        assert!(!status.has_caught_up());
+        assert!(status.reason.unwrap().contains("has missed deletions"));
+        recreate(&cluster, database.program(Some(1))).await;
+    }
     assert_eq!(database.applied("kept"), [Seen::Event(1), Seen::Reset, Seen::Event(1)]);
+    assert_eq!(database.applied("reused")[..3], [Seen::Event(1), Seen::Reset, Seen::Event(5)]);
     assert_eq!(database.applied("deleted"), events([1]));
+
+    // Only `log` has a version that changes.
+    recreate(&cluster, database.program(Some(2))).await;
+    sleep(5 * SECOND).await;
+    let all = cluster.node(0).admin().projections().await.unwrap();
+    let caught_up: Vec<_> = all.iter().filter(|it| it.has_caught_up()).map(|it| &it.name).collect();
+    assert_eq!(caught_up, ["cart.log"]);
+    let reasons = cluster.node(0).health().reasons.clone();
+    assert!(!reasons.iter().any(|it| it.to_string().contains("cart.log")), "{reasons:?}");
 }

@@ -14,7 +14,12 @@ struct Reports {
     last_worker: u64,
     by_worker: SortedMap<u64, Report>,
     missing: Vec<Missing>,
+    missed_by_worker: SortedMap<u64, MissedDeletions>,
+    missed_in_cluster: MissedDeletions,
 }
+
+/// The names of projections that have missed deletions, each with the time of its removal.
+type MissedDeletions = Vec<(String, UnixMillis)>;
 
 #[derive(Debug)]
 struct Report {
@@ -52,6 +57,33 @@ impl Backlogs {
         self.0.lock().missing = missing;
     }
 
+    /// The time since which a projection has missed deletions in any partition of the cluster.
+    pub fn missed_deletions_since(&self, name: &str) -> Option<UnixMillis> {
+        self.0
+            .lock()
+            .missed_in_cluster
+            .iter()
+            .filter(|(missed, _)| missed == name)
+            .map(|(_, since)| *since)
+            .min()
+    }
+
+    pub(crate) fn set_missed_in_cluster(&self, missed: MissedDeletions) {
+        self.0.lock().missed_in_cluster = missed;
+    }
+
+    /// The projections that have missed deletions in this node's partitions, each with its earliest time.
+    pub(crate) fn missed_deletions(&self) -> MissedDeletions {
+        let mut all: MissedDeletions = self.0.lock().missed_by_worker.values().flatten().cloned().collect();
+        all.sort_unstable();
+        all.dedup_by(|later, first| later.0 == first.0);
+        all
+    }
+
+    pub(crate) fn report_missed_deletions(&self, worker: u64, missed: MissedDeletions) {
+        self.0.lock().missed_by_worker.insert(worker, missed);
+    }
+
     /// The highest utilisation of any kind of effect in any partition, relative to its limit.
     pub(crate) fn effects_ratio(&self) -> f64 {
         self.0.lock().by_worker.values().map(|report| report.effects_ratio).fold(0.0, f64::max)
@@ -76,6 +108,8 @@ impl Backlogs {
     }
 
     pub(crate) fn remove(&self, worker: u64) {
-        self.0.lock().by_worker.remove(&worker);
+        let mut reports = self.0.lock();
+        reports.by_worker.remove(&worker);
+        reports.missed_by_worker.remove(&worker);
     }
 }

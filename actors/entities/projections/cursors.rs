@@ -303,7 +303,7 @@ pub(super) fn owing<'a>(name: &str, ids: impl IntoIterator<Item = &'a str>) -> I
     ItemChanges::of(owed_collection(name), ids.into_iter().map(|id| Row::put(id.as_bytes(), &[b"."])))
 }
 
-/// Drops these cursors. Each entity becomes owed in the same entry, unless the partition has forgotten the projection (J4).
+/// Drops these cursors. Each entity becomes owed in the same entry, unless the partition no longer follows the projection (J4).
 pub(crate) fn log_abandoned(
     partition: &Partition,
     messages: &mut MessageStore,
@@ -315,7 +315,9 @@ pub(crate) fn log_abandoned(
     for effect in effects {
         let DurableMessage { name, from, .. } = effect.letter();
         remove(messages, effect, ceiling_of(effect), &mut moves);
-        if partition.records.table().item(MARKS, &Registration::key_of(name))?.is_some() {
+        let row = partition.records.table().item(MARKS, &Registration::key_of(name))?;
+        let is_expired = |it: Registration| it.removed_at.is_some() && it.missed_deletions_since.is_some();
+        if row.is_some_and(|row| !Registration::decode(&row).is_some_and(is_expired)) {
             entry.write_items(owing(name, [from]).into(), 0)?;
         }
     }

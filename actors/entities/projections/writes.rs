@@ -3,11 +3,12 @@
 //! ```text
 //!  a write ─┬─ the program has the projection ─▶ the entity gets a cursor ─▶ its effect reads the events
 //!           └─ it lacks it, or a restore writes ─▶ the entity is owed ─┐
-//!  a new name or version ─▶ all entities are owed ─────────────────────┴─▶ a round or a write ─▶ a cursor that starts over
+//!  a new name or version, or a loss ─▶ all entities are owed ──────────┴─▶ a round or a write ─▶ a cursor that starts over
 //! ```
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::entities::EntityRecord;
@@ -17,7 +18,8 @@ use tumen_core::entities::projections::{
     Cursor, Lag, ProjectionInfo, REGISTRATIONS, REMOVED_KEPT_FOR, Registration, is_projection,
     owed_collection,
 };
-use tumen_core::entities::watches::events::holds_events;
+use tumen_core::entities::watches::events::{collection_of, holds_events};
+use tumen_core::ids::{Epoch, Generation};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::Row;
 use tumen_core::table::collections::{self, ItemChanges};
@@ -28,6 +30,7 @@ use crate::alarm::Alarm;
 use crate::calls::state_machine::DurableLog;
 use crate::entities::messages::store::{MOVED_AT_ONCE, MessageStore};
 use crate::entities::partition::Partition;
+use crate::entities::per_node::PerNode;
 use crate::entities::scope::outgoing::after;
 use crate::table::{Table, TableError, from_caches};
 
@@ -44,6 +47,20 @@ pub(crate) struct Projections {
     /// True if the current registrations are not in the table yet.
     is_unlogged: bool,
     rounds: Rounds,
+    /// Set if a projection has missed deletions.
+    report: Option<MissedDeletionsReport>,
+}
+
+/// Tells the node's health check about the projections that have missed deletions, until it is dropped.
+struct MissedDeletionsReport {
+    per_node: Arc<PerNode>,
+    reporter: u64,
+}
+
+impl Drop for MissedDeletionsReport {
+    fn drop(&mut self) {
+        self.per_node.backlogs.remove(self.reporter);
+    }
 }
 
 pub(super) struct Followed {
@@ -69,7 +86,8 @@ impl Projections {
     pub(crate) fn new(partition: &Partition) -> Self {
         let kinds = partition.records.kinds().all.iter();
         let new = kinds.flat_map(|kind| kind.projections.iter().map(|info| (kind.name, *info))).collect();
-        let mut all = Self { followed: Vec::new(), new, is_unlogged: false, rounds: Rounds::default() };
+        let mut all =
+            Self { followed: Vec::new(), new, is_unlogged: false, rounds: Rounds::default(), report: None };
 
         let rows =
             partition.records.table().items(MARKS, (Included(REGISTRATIONS), Unbounded), false).flatten();
@@ -77,6 +95,7 @@ impl Projections {
             Registration::decode(&row).into_iter().for_each(|stored| all.inherit(partition, stored));
         }
         all.add_new(partition);
+        all.report_missed_deletions(partition);
         // This comes before any handler, so that the next primary finds this epoch. `advance` tries again.
         _ = all.log_registrations(partition);
         all
@@ -86,8 +105,22 @@ impl Projections {
         let place = self.new.iter().position(|(_, info)| info.name == registration.name);
         let info = place.map(|place| self.new.remove(place).1);
 
+        if registration.missed_deletions_since.is_some() {
+            // The row remains only to remind the projection, should it return.
+            if info.is_none() {
+                return;
+            }
+            if registration.removed_at.is_some() {
+                tracing::warn!(
+                    partition = %partition.slot.fence().partition, projection = registration.name,
+                    "projection returns after more than 24 hours, and has missed deletions: empty its table, and raise its version"
+                );
+            }
+        }
+
         if let Some(info) = info.filter(|info| info.version != registration.version) {
             registration.version = info.version;
+            registration.missed_deletions_since = None;
             registration.start_over();
         }
         registration.removed_at =
@@ -104,17 +137,35 @@ impl Projections {
         {
             return;
         }
+        let fence = partition.slot.fence();
+        // A loss may have taken the registration together with the entities.
+        let has_lost = fence.generation != Generation::ZERO || partition.log.last_loss() != Epoch::ZERO;
         for (kind, info) in std::mem::take(&mut self.new) {
             let first = from_caches(|| partition.records.table().entities(&format!("{kind}/"), "").next());
             let registration = Registration {
                 name: info.name.to_owned(),
                 kind: kind.to_owned(),
                 version: info.version,
-                epoch: partition.slot.fence().epoch,
+                epoch: fence.epoch,
                 started_until: (!matches!(first, Some(None))).then(String::new),
                 removed_at: None,
+                generation: Some(fence.generation),
+                missed_deletions_since: None,
+                may_have_orphans: has_lost,
             };
             self.follow(partition, registration, Some(info));
+        }
+    }
+
+    fn report_missed_deletions(&mut self, partition: &Partition) {
+        let registrations = self.followed.iter().map(|followed| &followed.registration);
+        let missed: Vec<_> =
+            registrations.filter_map(|it| Some((it.name.clone(), it.missed_deletions_since?))).collect();
+        if !missed.is_empty() {
+            let per_node = Arc::clone(&partition.records.kinds().per_node);
+            let reporter = per_node.backlogs.register();
+            per_node.backlogs.report_missed_deletions(reporter, missed);
+            self.report = Some(MissedDeletionsReport { per_node, reporter });
         }
     }
 
@@ -140,7 +191,17 @@ impl Projections {
 
         let fence = partition.slot.fence();
         let last_writer = partition.lock_log().previous_epoch()?;
+        let last_loss = partition.log.last_loss();
         for Followed { registration, .. } in &mut self.followed {
+            if registration.precedes_loss(fence.generation, last_loss) {
+                let projection = &registration.name;
+                tracing::warn!(
+                    partition = %fence.partition, projection,
+                    "projection may have read changes that were lost, and starts over; it can't learn of entities that were lost entirely"
+                );
+                registration.may_have_orphans = true;
+                registration.start_over();
+            }
             // A version without projections leaves the registration untouched, and deletes unread events (J5).
             if registration.epoch < last_writer {
                 let projection = &registration.name;
@@ -148,6 +209,7 @@ impl Projections {
                 registration.start_over();
             }
             registration.epoch = fence.epoch;
+            registration.generation = Some(fence.generation);
         }
 
         let rows = self.followed.iter().map(|followed| followed.registration.to_row());
@@ -196,6 +258,11 @@ impl Projections {
                 None if follower.effect.is_some() => follower.hasten(entry.moves),
                 None if followed.is_owed(partition.records.table(), id)? => {
                     followed.start_early(&follower, id, entry);
+                }
+                None if followed.registration.may_have_orphans
+                    && stored.and_then(collection_of).is_none() =>
+                {
+                    follower.begin_owed(entry.moves)?;
                 }
                 None => follower.begin(stored, entry.moves)?,
             }
@@ -253,9 +320,12 @@ impl Projections {
     pub(crate) fn lags(&self, messages: &MessageStore) -> Vec<Lag> {
         let lags = messages.shared.effects().lags();
         let running = self.followed.iter().filter(|followed| followed.info.is_some());
-        running
-            .map(|it| Lag { started: (!it.has_rounds()).into(), ..Lag::total(&it.registration.name, &lags) })
-            .collect()
+        let lag_of = |followed: &Followed| {
+            let has_started =
+                !followed.has_rounds() && followed.registration.missed_deletions_since.is_none();
+            Lag { started: has_started.into(), ..Lag::total(&followed.registration.name, &lags) }
+        };
+        running.map(lag_of).collect()
     }
 
     /// Does the work that is due. All finished handlers must be logged first.
@@ -268,7 +338,7 @@ impl Projections {
     ) {
         self.add_new(partition);
         self.followed.iter_mut().for_each(|followed| followed.confirm_early_starts(partition, messages));
-        let logged = self.log_registrations(partition).and_then(|()| self.forget_removed(partition, alarm));
+        let logged = self.log_registrations(partition).and_then(|()| self.expire_removed(partition, alarm));
         let has_ended =
             self.rounds.advance(partition, messages, &mut self.followed, alarm, may_begin && logged.is_ok());
         if logged.is_err() || !has_ended || !self.new.is_empty() {
@@ -276,8 +346,8 @@ impl Projections {
         }
     }
 
-    /// Forgets the projections that no primary has had for a long time, so that they don't collect keys for ever.
-    fn forget_removed(&mut self, partition: &Partition, alarm: &mut Alarm) -> Result<(), CallError> {
+    /// Stops following the projections that no primary has had for a long time, so that they don't collect keys for ever.
+    fn expire_removed(&mut self, partition: &Partition, alarm: &mut Alarm) -> Result<(), CallError> {
         for place in (0..self.followed.len()).rev() {
             let Registration { name, removed_at: Some(removed_at), .. } = &self.followed[place].registration
             else {
@@ -292,10 +362,9 @@ impl Projections {
             let mut capacity = 0;
             let mut entry = partition.records.begin_entry(&mut capacity);
             entry.clear([owed_collection(name)])?;
-            entry.write_items(
-                ItemChanges::of(MARKS, [Row::deletion(&Registration::key_of(name))]).into(),
-                0,
-            )?;
+            let mut expired = self.followed[place].registration.clone();
+            expired.expire();
+            entry.write_items(ItemChanges::of(MARKS, [expired.to_row()]).into(), 0)?;
             partition.lock_log().finish(None, entry.finish())?;
             self.followed.remove(place);
         }

@@ -25,6 +25,8 @@ type Report = Vec<(String, Option<UnixMillis>)>;
 pub(crate) struct ProjectionReports {
     kinds: EntityKinds,
     retained: RetainedReport<Report>,
+    /// The projections that have missed deletions, each with the time of its removal.
+    missed_deletions: RetainedReport<Vec<(String, UnixMillis)>>,
     stuck: Mutex<Vec<Stuck>>,
 }
 
@@ -38,7 +40,12 @@ struct Stuck {
 
 impl ProjectionReports {
     pub(crate) fn new(kinds: EntityKinds, hub: &Hub) -> Self {
-        Self { kinds, retained: RetainedReport::new(hub, "projections"), stuck: Mutex::default() }
+        Self {
+            kinds,
+            retained: RetainedReport::new(hub, "projections"),
+            missed_deletions: RetainedReport::new(hub, "projections.missed"),
+            stuck: Mutex::default(),
+        }
     }
 
     /// Publishes this node's report and collects those of the members. Returns true if the reasons have changed.
@@ -48,9 +55,14 @@ impl ProjectionReports {
         };
         let backlogs = &self.kinds.per_node.backlogs;
         let infos = self.kinds.all.iter().flat_map(|kind| &kind.projections);
-        let own =
-            infos.map(|info| (info.name.to_owned(), backlogs.lag_of(info.name).oldest.filter(is_stuck)));
-        if let Err(error) = self.retained.publish(own.collect()) {
+        let missed = backlogs.missed_deletions();
+        // A missed deletion is a change that the projection has not read.
+        let stuck_since = |name: &str| {
+            let missed_since = missed.iter().find(|(missed, _)| missed == name).map(|(_, since)| *since);
+            missed_since.or_else(|| backlogs.lag_of(name).oldest.filter(is_stuck))
+        };
+        let own = infos.map(|info| (info.name.to_owned(), stuck_since(info.name))).collect();
+        if let Err(error) = self.retained.publish(own).and_then(|()| self.missed_deletions.publish(missed)) {
             tracing::debug!(%error, "report about projections not published, retrying");
         }
 
@@ -59,6 +71,9 @@ impl ProjectionReports {
         let reports: Vec<_> = self.retained.collect(counts).collect();
         let missing = find_missing(snapshot, &reports, &backlogs.missing(), now);
         backlogs.set_missing(missing.clone());
+        backlogs.set_missed_in_cluster(
+            self.missed_deletions.collect(counts).flat_map(|(_, missed)| missed).collect(),
+        );
 
         let mut stuck = Vec::new();
         for Missing { name, node, since } in missing.into_iter().filter(|it| is_stuck(&it.since)) {

@@ -11,6 +11,9 @@ use tumen_core::entities::projections::{LAGS, Lag, short_name};
 use super::MessageClient;
 use crate::error::Result;
 
+const MISSED_DELETIONS: &str =
+    "it was removed for more than 24 hours, and has missed deletions; empty its table, and raise its version";
+
 /// How far a [projection](crate::entity::Projected) is behind its entities.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -59,11 +62,14 @@ impl MessageClient {
 
         let now = self.partitions.runtime().lease_guard().clock().unix();
         let obstacle = Requirement::PROJECTIONS.obstacle(&members);
-        let all_missing = self.entities.entity_kinds().per_node.backlogs.missing();
+        let backlogs = &self.entities.entity_kinds().per_node.backlogs;
+        let all_missing = backlogs.missing();
         let status = |name: &str| {
             let missing = all_missing.iter().filter(|it| it.name == name).min_by_key(|it| it.since);
             let mut total = Lag::total(name, lags.iter().copied());
-            total.oldest = total.oldest.into_iter().chain(missing.map(|it| it.since)).min();
+            let missed_since = backlogs.missed_deletions_since(name);
+            total.oldest =
+                [total.oldest, missing.map(|it| it.since), missed_since].into_iter().flatten().min();
 
             let lacking =
                 missing.map(|it| format!("{} lacks it or has not enabled it; finish the deploy", it.node));
@@ -75,6 +81,7 @@ impl MessageClient {
                 None if running < partitions.len() => {
                     lacking.as_deref().or(Some("some primaries don't run it; finish the deploy"))
                 }
+                None if missed_since.is_some() => Some(MISSED_DELETIONS),
                 None => Some("it is starting over"),
             };
             ProjectionStatus {

@@ -285,9 +285,10 @@ fn draft_loss(
         ..after_loss
     };
 
-    // Without disks there is no replica to quarantine. But the children of a name directory have to be stopped, so that
-    // loss is always recorded.
+    // Without disks there is no replica to quarantine. But the children of a name directory have to be stopped, and the
+    // projections in a surviving log have to start over, so those losses are always recorded.
     if partition.group == GroupId::Names
+        || remaining.newest_entry().sequence > 0
         || !snapshot.servers().all(|member| member.info.shows(Mark::InMemory))
     {
         let mut losses = AcceptedLosses::recorded_in(snapshot);
