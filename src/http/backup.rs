@@ -130,7 +130,6 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     };
 
     let unregistered = app.node.backups().unregistered_kinds().await;
-    let unregistered = unregistered.iter().map(ToString::to_string).collect();
     let support = shapes::RestoreSupport {
         can_replace: can_replace(&app),
         has_cuts: app.node.cuts().are_possible(),
@@ -141,7 +140,10 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
     Ok(Json(Contents {
         contents,
-        unregistered: shapes::UnregisteredKinds { unregistered },
+        unregistered: shapes::UnregisteredKinds {
+            unregistered: unregistered.kinds.iter().map(ToString::to_string).collect(),
+            unanswered: unregistered.unanswered.iter().map(ToString::to_string).collect(),
+        },
         support,
         settings,
     }))
@@ -373,6 +375,7 @@ fn target<'a>(app: &'a AppState, kind: Kind, uri: &Uri) -> Result<Target<'a>, Er
         kind,
         selection: Selection::of(&app.node, uri)?,
         is_check: query::flag(uri, "check")?,
+        drops_unknown_fields: query::flag(uri, "drop_unknown_fields")?,
     })
 }
 

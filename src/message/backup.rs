@@ -11,6 +11,10 @@ use super::{EncodeError, decode, encode};
 /// Encoding of all data in a backup, regardless of the cluster's members.
 pub(crate) const ENCODING: Encoding = Encoding::Named;
 
+/// Why a restore is rejected if it would lose data that the program doesn't know.
+pub(crate) const UNKNOWN_FIELDS: &str = "it has fields or variants that this version doesn't know; deploy a version that knows them, or \
+    restore without them with --drop-unknown-fields";
+
 /// Requests the parts after a key from a worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReadParts {
@@ -52,6 +56,9 @@ pub(crate) struct Part {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WriteParts {
     pub(crate) changes: Vec<Bytes>,
+    /// `true` if the worker may leave out the data that its program doesn't know. Otherwise it rejects such changes.
+    #[serde(default)]
+    pub(crate) drops_unknown_fields: bool,
 }
 
 /// Encodes [`ReadParts`], [`WriteParts`] and [`Parts`].

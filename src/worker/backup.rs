@@ -21,8 +21,11 @@ use super::kv;
 use super::replicated::Replicated;
 use super::unknown::UnknownData;
 use crate::error::Error;
-use crate::message::backup::{Part, Parts, ReadParts, WriteParts, decode_backup, encode_backup};
+use crate::message::backup::{
+    Part, Parts, ReadParts, UNKNOWN_FIELDS, WriteParts, decode_backup, encode_backup,
+};
 use crate::message::{EncodeError, check_key};
+use crate::stored_state::Reading;
 
 /// A replicated worker whose state `tumen backup` can write to files. Register it with
 /// `.replicated::<Carts>(|w| w.handles::<Add>().backs_up())`.
@@ -205,13 +208,10 @@ pub(super) fn write_parts<'a, W: Backup>(
 ) -> BoxFuture<'a, Reply> {
     let body = input.into_bytes();
     Box::pin(async move {
-        let refused = |err: encoding::Error| {
-            CallError::Rejected(format!("this program cannot read the backup of {}: {err}", W::KIND).into())
-        };
-        let WriteParts { changes } = decode_backup(&body).map_err(refused)?;
+        let WriteParts { changes, drops_unknown_fields } = decode_backup(&body).map_err(unreadable::<W>)?;
         // All changes are decoded before the first one is committed.
-        let changes: Vec<W::Change> =
-            changes.iter().map(|change| decode_backup(change)).collect::<Result<_, _>>().map_err(refused)?;
+        let changes = changes.iter().map(|change| read_change::<W>(change, drops_unknown_fields));
+        let changes: Vec<W::Change> = changes.collect::<Result<_, _>>()?;
         for (done, change) in changes.into_iter().enumerate() {
             worker.commit_part(change, cx).map_err(|err| match done {
                 0 => err.into_call_error(),
@@ -221,6 +221,21 @@ pub(super) fn write_parts<'a, W: Backup>(
         }
         Ok(Bytes::new())
     })
+}
+
+fn read_change<W: Backup>(stored: &[u8], drops_unknown_fields: bool) -> Result<W::Change, CallError> {
+    let read = encoding::decode_reporting_skipped::<W::Change>(stored).map_err(unreadable::<W>)?;
+    if !drops_unknown_fields && Reading::of(&read).may_lack_data() {
+        let known = encoding::encode(&read.value).map_err(unreadable::<W>)?;
+        if encoding::has_unknown(stored, &known, encoding::rewrite::<W::Change>) {
+            return Err(unreadable::<W>(UNKNOWN_FIELDS));
+        }
+    }
+    Ok(read.value)
+}
+
+fn unreadable<W: Backup>(reason: impl std::fmt::Display) -> CallError {
+    CallError::Rejected(format!("this program cannot read the backup of {}: {reason}", W::KIND).into())
 }
 
 #[cfg(test)]
@@ -264,7 +279,13 @@ mod tests {
         .await;
         let changes =
             keys.iter().enumerate().map(|(rank, key)| encode_backup(&(rank, key)).unwrap()).collect();
-        ranks.send(write_id("ranks"), encode_backup(&WriteParts { changes }).unwrap()).await.unwrap();
+        ranks
+            .send(
+                write_id("ranks"),
+                encode_backup(&WriteParts { changes, drops_unknown_fields: false }).unwrap(),
+            )
+            .await
+            .unwrap();
         ranks
     }
 
@@ -298,7 +319,12 @@ mod tests {
         }
         let changes = vec![encode_backup(&(7_u32, "g")).unwrap(), encode_backup(&"no change").unwrap()];
         let mut ranks = ranks(&[]).await;
-        let reply = ranks.send(write_id("ranks"), encode_backup(&WriteParts { changes }).unwrap()).await;
+        let reply = ranks
+            .send(
+                write_id("ranks"),
+                encode_backup(&WriteParts { changes, drops_unknown_fields: false }).unwrap(),
+            )
+            .await;
         assert!(matches!(reply, Err(CallError::Rejected(reason)) if reason.text.contains("ranks")));
         assert_eq!(page(&mut ranks, "", 0).await, Ok((vec![], false)), "the first one was not made either");
     }

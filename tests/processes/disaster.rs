@@ -133,6 +133,8 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
     let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--dry-run"]);
     assert_has(line_with(&printed, "account/carl"), "--drop-messages drops it");
     assert_has(line_with(&printed, "account/carl"), r#"{"amount":100}"#);
+    assert_has(&printed, "can be restored with --drop-messages or --keep-messages");
+    cluster.refuse(&["restore", &backup, "--entity", "account/ann", "--yes"], "--keep-messages");
     assert_eq!(cluster.ask("show ann"), "2 with 3 lines");
     let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--yes", "--drop-messages"]);
     assert_has(line_with(&printed, "account/bob"), "delayed message");

@@ -192,7 +192,9 @@ impl<'a> Operator<'a> {
 
         let (first_keys, other_keys): (Vec<&str>, Vec<&str>) =
             keys.iter().partition(|line| message_of_key(line.as_bytes()).is_some());
-        self.post_entity(id, &records, Some(&first_keys), &restore).await?;
+        let has_chosen = options.contains("_messages=true");
+        self.post_entity(id, &records, Some(&first_keys), &format!("{restore}&keep_messages={has_chosen}"))
+            .await?;
         for line in items {
             self.try_request(&format!("POST /backup/kinds/{ENTITIES}?{restore}"), line).await?;
         }

@@ -339,10 +339,30 @@ const LISTED: [&str; 6] = [
 ];
 
 #[tokio::test]
-async fn waiting_work_is_listed_and_goes_out_unless_it_is_dropped() {
+async fn nothing_changes_until_the_operator_chooses_what_becomes_of_rolled_back_work() {
     let cluster = start().await;
     let backup = back_up_between_payments(&cluster).await;
-    for options in ["check=true&drop_messages=true", ""] {
+    let ann = cluster.any_node().entity::<Account>("ann");
+    ann.credit_slowly(77, SECOND / 10).await.unwrap();
+
+    let reason = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
+    assert!(reason.contains("messages_waiting"), "{reason}");
+    assert!(credits(&cluster, "ann").await.contains(&77));
+    ann.credit_slowly(78, SECOND / 10).await.expect("the entity is no longer held");
+
+    let both = "drop_messages=true&keep_messages=true";
+    let reason = Operator::of(&cluster).restore_entity(&backup, ANN, both).await.unwrap_err();
+    assert!(reason.contains("exclude each other"), "{reason}");
+
+    restore(&cluster, &backup, "drop_messages=true").await;
+    assert!(!credits(&cluster, "ann").await.contains(&77));
+}
+
+#[tokio::test]
+async fn waiting_work_is_listed_and_goes_out_if_it_is_kept() {
+    let cluster = start().await;
+    let backup = back_up_between_payments(&cluster).await;
+    for options in ["check=true&drop_messages=true", "check=true", "keep_messages=true"] {
         assert_eq!(fates(&restore(&cluster, &backup, options).await), LISTED);
     }
 

@@ -200,7 +200,7 @@ impl Storm {
 
     async fn try_restore(&self, backup: &Backup, drops: bool) -> Option<Value> {
         let operator = Operator::at(&self.cluster, self.cluster.number_of(self.cluster.any_node().name()));
-        let options = format!("drop_messages={drops}");
+        let options = format!("drop_messages={drops}&keep_messages={}", !drops);
         let restoring = async {
             if self.is_large {
                 operator.restore_large_entity(backup, "account/ann", &options).await

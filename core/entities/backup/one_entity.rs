@@ -147,6 +147,14 @@ pub enum Fate {
     Unknown,
 }
 
+impl Fate {
+    /// Returns whether a waiting message with this fate may arrive without the change that caused it. The operator must then
+    /// choose to drop or keep such messages.
+    pub const fn needs_choice(self) -> bool {
+        matches!(self, Self::RolledBack | Self::InFlight | Self::Unknown)
+    }
+}
+
 impl Found {
     /// Describes a message in a backup. `None` if it doesn't concern this entity, or it is only tumen's own
     /// bookkeeping.

@@ -23,8 +23,13 @@ use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::json_body::{self, Parser};
 use crate::http::requests::query;
-use crate::node::backup::one_entity::{EntityRestoreOutcome, OverdueSchedule, Request, Restorer};
+use crate::node::backup::one_entity::{
+    Choice, EntityRestoreOutcome, OverdueSchedule, Request, Restored, Restorer,
+};
 use crate::node::messages::client::parameters_of;
+
+const NEEDS_CHOICE: &str = "messages or effects may be waiting whose causes the restore would roll back; nothing changed; list them \
+    with check=true, and then set drop_messages=true or keep_messages=true";
 
 /// Records of a backup. Those of other entities are ignored.
 #[derive(Deserialize)]
@@ -105,7 +110,12 @@ pub(crate) async fn restore_entity(
         let _permit = permit;
         restorer.run(&request).await
     });
-    Ok(Json(Report::of(running.await.map_err(Error::failed)??)))
+    match running.await.map_err(Error::failed)?? {
+        Restored::Done(outcome) => Ok(Json(Report::of(outcome))),
+        Restored::NeedsChoice => {
+            Err(ErrorResponse::new(StatusCode::CONFLICT, "messages_waiting", NEEDS_CHOICE))
+        }
+    }
 }
 
 fn read_upload(
@@ -135,13 +145,20 @@ fn read_upload(
         }
     }
 
+    let choice = match (query::flag(uri, "drop_messages")?, query::flag(uri, "keep_messages")?) {
+        (true, true) => return Err(invalid("drop_messages and keep_messages exclude each other")),
+        (true, false) => Some(Choice::Drop),
+        (false, true) => Some(Choice::Keep),
+        (false, false) => None,
+    };
+
     Ok(Request {
         record: record.ok_or_else(|| invalid(&format!("the records have no entity {id:?}")))?,
         items,
         keys,
         letters: messages,
         is_check: query::flag(uri, "check")?,
-        drops: query::flag(uri, "drop_messages")?,
+        choice,
         runs_overdue: query::flag(uri, "run_overdue")?,
         schedule_name,
     })

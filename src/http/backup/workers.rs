@@ -19,7 +19,7 @@ use super::restoring::parse_records;
 use super::selection::Selection;
 use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
-use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup, read_id};
+use crate::message::backup::{Part, Parts, ReadParts, UNKNOWN_FIELDS, decode_backup, encode_backup, read_id};
 use crate::node::Node;
 use crate::node::backup::one_entity::Restorer;
 
@@ -35,6 +35,8 @@ pub(super) struct Target<'a> {
     pub(super) is_check: bool,
     /// `true`: the idempotency keys of all that it replaces are deleted.
     pub(super) forgets_keys: bool,
+    /// `true`: workers are restored without the data that this program doesn't know.
+    pub(super) drops_unknown_fields: bool,
 }
 
 impl Target<'_> {
@@ -86,7 +88,7 @@ impl Target<'_> {
             return self.replace_running_entities(&selected).await.map(|()| written);
         }
 
-        backups.write_parts(&self.kind, selected.clone()).await?;
+        backups.write_parts(&self.kind, selected.clone(), self.drops_unknown_fields).await?;
         // The write has waited for handlers that began before the pause, so their keys are stored by now.
         if self.forgets_keys {
             backups.forget_keys(&self.kind, &selected).await?;
@@ -121,10 +123,22 @@ impl Target<'_> {
         let changes: Vec<Change> = parts.into_iter().map(change).collect();
         let mut state = self.new_state()?;
         let applied = catch_unwind(AssertUnwindSafe(|| state.apply_all(&changes)));
-        applied
-            .map_err(|_| self.unreadable("applying it panicked"))?
-            .map(drop)
-            .map_err(|err| self.unreadable(err))
+        applied.map_err(|_| self.unreadable("applying it panicked"))?.map_err(|err| self.unreadable(err))?;
+        if !self.drops_unknown_fields && self.has_unknown_fields(&*state) {
+            return Err(self.unreadable(UNKNOWN_FIELDS));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a backup of this state would be incomplete, because the program doesn't know all of its data.
+    fn has_unknown_fields(&self, state: &dyn StateMachine) -> bool {
+        let first_page = || {
+            let request =
+                encode_backup(&ReadParts { after: Bytes::new(), len_max: 0, accepts_gaps: true }).ok()?;
+            decode_backup::<Parts>(&state.query(read_id(self.kind.as_str()), request).ok()?).ok()
+        };
+        // `Backup::parts` may fail on a fragment of a state. The primary checks each change again.
+        catch_unwind(AssertUnwindSafe(first_page)).ok().flatten().is_some_and(|page| !page.missing.is_empty())
     }
 
     /// Reads the state of an entity. If this program doesn't have the kind, the state is only stored, and waits for a

@@ -28,10 +28,12 @@ pub struct BackupContents {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnregisteredKinds {
-    /// Kinds that an earlier version of the application registered and this version doesn't, but whose data
-    /// the responding node still stores.
+    /// Kinds whose data the cluster stores, but that the program of the responding node doesn't register.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unregistered: Vec<String>,
+    /// The primaries that didn't respond. They may store further such kinds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unanswered: Vec<String>,
 }
 
 /// A kind of worker that keeps a state. Element of [`BackupContents`].

@@ -42,10 +42,26 @@ pub(crate) struct Request {
     pub(crate) keys: Option<Vec<CopiedKey>>,
     pub(crate) letters: Vec<Found>,
     pub(crate) is_check: bool,
-    pub(crate) drops: bool,
+    /// `None`: the restore changes nothing if rolled-back messages may be waiting.
+    pub(crate) choice: Option<Choice>,
     pub(crate) runs_overdue: bool,
     /// Returns the application's name of a stored reminder.
     pub(crate) schedule_name: fn(&str) -> &str,
+}
+
+/// What the operator wants for the waiting messages whose causes the restore rolls back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Choice {
+    Drop,
+    Keep,
+}
+
+/// How a restore has ended.
+pub(crate) enum Restored {
+    /// The entity is restored, or the check is complete.
+    Done(EntityRestoreOutcome),
+    /// Nothing changed, because the request has no [`Choice`].
+    NeedsChoice,
 }
 
 pub(crate) struct EntityRestoreOutcome {
@@ -82,7 +98,7 @@ pub(crate) struct Restorer {
 }
 
 impl Restorer {
-    pub(crate) async fn run(&self, request: &Request) -> Result<EntityRestoreOutcome> {
+    pub(crate) async fn run(&self, request: &Request) -> Result<Restored> {
         for attempt in 0..ATTEMPTS {
             let token = clock::random_u64();
             let outcome = self.attempt(request, token).await;
@@ -91,10 +107,11 @@ impl Restorer {
                 drop(self.ask(self.own_partition()?, Step::Release(token)).await);
             }
             match outcome {
+                // The primary that has lost the hold may have replaced the entity first.
+                Ok(Some(Restored::NeedsChoice)) if attempt > 0 => break,
+                Err(err) if attempt > 0 => return Err(after_write(err)),
                 Ok(Some(outcome)) => return Ok(outcome),
                 Ok(None) => {}
-                // The primary that has lost the hold may have replaced the entity first.
-                Err(err) if attempt > 0 => return Err(after_write(err)),
                 Err(err) => return Err(err),
             }
         }
@@ -102,7 +119,7 @@ impl Restorer {
     }
 
     /// `None`: the hold has not lasted, so the listings may be missing letters. None was dropped.
-    async fn attempt(&self, request: &Request, token: u64) -> Result<Option<EntityRestoreOutcome>> {
+    async fn attempt(&self, request: &Request, token: u64) -> Result<Option<Restored>> {
         let own = self.own_partition()?;
         let within = self.partitions.call_options().within * HELD_FOR_CALLS;
         let first = if request.is_check { Step::Search } else { Step::Hold { token, within } };
@@ -116,28 +133,44 @@ impl Restorer {
         others.retain(|partition| *partition != own);
         let replies = task::join_all(others.iter().map(|partition| self.ask(*partition, Step::Search))).await;
 
-        let replace = Step::Replace { hold: Some(token), parts, keys: request.keys.clone() };
-        let Some(last) = self.write(if request.is_check { Step::Search } else { replace }).await? else {
-            return Ok(None);
-        };
-        let has_unknown_keys = last.has_unknown_keys;
-
         let mut listings = vec![(own.index, first)];
         let mut unanswered = Vec::new();
-        let replies = others.into_iter().zip(replies.into_iter().map(|reply| reply.ok().flatten()));
-        for (partition, listing) in replies.chain([(own, Some(last))]) {
+        for (partition, reply) in others.into_iter().zip(replies) {
+            let listing = reply.ok().flatten();
             if listing.as_ref().is_none_or(|listing| listing.is_truncated) {
                 unanswered.push(partition);
             }
             listings.extend(listing.map(|listing| (partition.index, listing)));
         }
 
+        if request.choice.is_none() && !request.is_check {
+            // A message may have returned to the entity's partition during the search.
+            let Some(returned) = self.ask(own, Step::Search).await? else { return Ok(None) };
+            let is_partial = returned.is_truncated || !unanswered.is_empty();
+            listings.push((own.index, returned));
+            if is_partial || merge(&listings).iter().any(|message| message.fate.needs_choice()) {
+                return Ok(Some(Restored::NeedsChoice));
+            }
+            listings.pop();
+        }
+
+        let replace = Step::Replace { hold: Some(token), parts, keys: request.keys.clone() };
+        let Some(last) = self.write(if request.is_check { Step::Search } else { replace }).await? else {
+            return Ok(None);
+        };
+        let has_unknown_keys = last.has_unknown_keys;
+        if last.is_truncated {
+            unanswered.push(own);
+        }
+        listings.push((own.index, last));
+
         let mut messages = merge(&listings);
-        if request.drops && !request.is_check {
+        if request.choice == Some(Choice::Drop) && !request.is_check {
             self.drop_rolled_back(&mut messages).await;
         }
         messages.extend(self.backup.missing_from(&request.letters, &messages, unanswered.is_empty()));
-        Ok(Some(EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys }))
+        let outcome = EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys };
+        Ok(Some(Restored::Done(outcome)))
     }
 
     /// Returns the parts that replace the entity, and what becomes of the overdue schedules in them.

@@ -8,13 +8,14 @@ use tumen_actors::calls::Kinds;
 use tumen_actors::{codec, task};
 use tumen_core::backup::{KEYS, KeyOrder};
 use tumen_core::cluster::backup::restore::{Clear, UNREGISTERED};
+use tumen_core::cluster::deploys::programs::{PartitionKind, Programs};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::session::keys::{owner_of, owners_of_entity};
 use tumen_core::sorting::CollectOrdered;
-use tumen_core::{Kind, PartitionId, entities};
+use tumen_core::{Kind, NodeName, PartitionId, entities};
 
 use super::entity_export::{EntityCopies, read_part};
 use crate::error::{Error, Result};
@@ -64,6 +65,14 @@ pub(crate) struct Backups {
     replicated_kinds: BTreeMap<Kind, bool>,
 }
 
+/// The stored data that a backup through this node can't contain.
+pub(crate) struct Unregistered {
+    /// The kinds that this node's program doesn't have.
+    pub(crate) kinds: BTreeSet<Kind>,
+    /// The primaries that may store further ones.
+    pub(crate) unanswered: Vec<NodeName>,
+}
+
 impl Backups {
     pub(crate) const fn new(
         partitions: PartitionClient,
@@ -79,9 +88,10 @@ impl Backups {
     }
 
     /// Returns the kinds that the program doesn't have, and whose data this node or any primary keeps.
-    pub(crate) async fn unregistered_kinds(&self) -> BTreeSet<Kind> {
+    pub(crate) async fn unregistered_kinds(&self) -> Unregistered {
         let mut kinds = self.partitions.runtime().replication().cluster_kinds().unregistered();
-        let Some(snapshot) = self.partitions.snapshot() else { return kinds };
+        let mut unanswered = Vec::new();
+        let Some(snapshot) = self.partitions.snapshot() else { return Unregistered { kinds, unanswered } };
         let lost = self.partitions.runtime().lost_partitions();
         // A primary responds for all replicas on its node.
         let mut by_node = BTreeMap::new();
@@ -97,11 +107,36 @@ impl Backups {
         let ask = |partition| {
             router.call_partition(partition, UNREGISTERED, Bytes::new(), self.partitions.call_options())
         };
-        for reply in task::join_all(by_node.into_values().map(ask)).await.into_iter().flatten() {
-            kinds.extend(codec::decode::<Vec<Kind>>(&reply, codec::FRAME_LEN_MAX).unwrap_or_default());
+        let replies = task::join_all(by_node.values().copied().map(ask)).await;
+        for (node, reply) in by_node.into_keys().zip(replies) {
+            match reply.ok().and_then(|reply| codec::decode::<Vec<Kind>>(&reply, codec::FRAME_LEN_MAX).ok()) {
+                Some(listed) => kinds.extend(listed),
+                None => unanswered.push(node),
+            }
+        }
+
+        // A primary doesn't list the kinds of its own program, which may differ from this node's.
+        for lacking in Programs::of(&snapshot.members).lacking_on(self.partitions.runtime().info()) {
+            if let PartitionKind::Worker(name) = lacking
+                && let Ok(kind) = Kind::new(name)
+                && !kinds.contains(&kind)
+                && self.has_parts(&kind).await
+            {
+                kinds.insert(kind);
+            }
         }
         kinds.retain(|kind| !self.replicated_kinds().contains_key(kind));
-        kinds
+        Unregistered { kinds, unanswered }
+    }
+
+    /// Returns whether any primary has data of a kind. Workers that aren't replicated reject the request.
+    async fn has_parts(&self, kind: &Kind) -> bool {
+        let has_part = |partition| async move {
+            let within = self.partitions.call_options().within;
+            let page = tokio::time::timeout(within, self.read_parts(kind, partition, Bytes::new(), 0)).await;
+            matches!(page, Ok(Ok(page)) if !page.parts.is_empty())
+        };
+        task::join_all(self.partitions.of_users().into_iter().map(has_part)).await.contains(&true)
     }
 
     /// Reads the next parts after a key from the partition's primary, about `len_max` bytes.
@@ -196,7 +231,12 @@ impl Backups {
     }
 
     /// Writes each part to the partition of its key in this cluster. The call can be repeated without harm.
-    pub(crate) async fn write_parts(&self, kind: &Kind, parts: Vec<Part>) -> Result<()> {
+    pub(crate) async fn write_parts(
+        &self,
+        kind: &Kind,
+        parts: Vec<Part>,
+        drops_unknown_fields: bool,
+    ) -> Result<()> {
         let mut calls: BTreeMap<PartitionId, Vec<Vec<Bytes>>> = BTreeMap::new();
         let mut room: BTreeMap<PartitionId, usize> = BTreeMap::new();
         let has_entities = kind.as_str() == entities::WORKER_KIND;
@@ -218,7 +258,10 @@ impl Backups {
             for changes in calls {
                 let (message, body) = match has_entities {
                     true => (RESTORE, encode(&changes, Encoding::Positional)),
-                    false => (write_id(kind.as_str()), encode_backup(&WriteParts { changes })),
+                    false => (
+                        write_id(kind.as_str()),
+                        encode_backup(&WriteParts { changes, drops_unknown_fields }),
+                    ),
                 };
                 self.partitions
                     .write_durably(kind, partition, message, body.map_err(Error::rejected)?)

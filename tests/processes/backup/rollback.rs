@@ -163,7 +163,7 @@ fn a_backup_omits_lost_partitions_and_a_restore_writes_only_them() {
 }
 
 #[test]
-fn a_backup_through_a_node_without_data_names_a_removed_kind() {
+fn a_backup_through_a_node_without_data_is_incomplete_until_it_excludes_a_removed_kind() {
     let weight = |data: &std::path::Path| data.ends_with("data-0").then_some(("TUMEN_WEIGHT", "0"));
     let mut before = Apps::start_with(2, 1, |node, data| {
         node.env(WITH_DIARIES, "1").envs(weight(data)).env("TUMEN_DATA_DIR", data);
@@ -175,7 +175,12 @@ fn a_backup_through_a_node_without_data_names_a_removed_kind() {
     });
     after.put("/kv/ann", "2");
     let backup = after.path("backup");
-    assert_done(after.tumen(&["backup", &backup]));
+    let incomplete = after.path("incomplete");
+    assert_failed(after.tumen(&["backup", &incomplete]), "--without tumen.entities");
+    let manifest = read_json(format!("{incomplete}/incomplete.json"));
+    let kinds = manifest["unregistered"].as_array().unwrap().iter().map(|kind| kind.as_str().unwrap());
+    let without = kinds.flat_map(|kind| ["--without", kind]);
+    assert_done(after.tumen(&Vec::from_iter(["backup", &backup].into_iter().chain(without))));
     assert_eq!(read_json(format!("{backup}/backup.json"))["unregistered"][0], "tumen.entities");
     let (done, _, errors) = after.tumen(&["restore", &backup, "--overwrite", "--dry-run"]);
     assert!(done && errors.contains("lacks the data of tumen.entities"), "{errors}");

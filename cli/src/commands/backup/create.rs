@@ -10,12 +10,13 @@ mod retries;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 use tumen::http::shapes::{
-    BackupContents, BackupSettings, CompleteBackup, LastBackup, RestoreSupport, UnregisteredKinds,
+    BackupContents, BackupSettings, CompleteBackup, LastBackup, MissingData, RestoreSupport,
+    UnregisteredKinds,
 };
 
 use self::reading::{Reader, Target};
@@ -30,6 +31,11 @@ use crate::commands::output::{print_line, table};
 
 /// Number of partitions that a backup reads in parallel, and of pieces that a restore writes in parallel.
 pub(crate) const CONCURRENCY: usize = 4;
+
+/// Maximum time for which a backup waits until all primaries have listed their unregistered kinds.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// Delay between two such requests.
+const ANSWER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The subjects of a backup besides the state of workers.
 pub(crate) const SUBJECTS: [&str; 5] = ["config", "meta", "children", KEYS, "names"];
@@ -65,18 +71,11 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     }
 
     let contents = contents_when_back(client)?;
-    let known: Vec<&str> = contents.kinds.iter().map(|one| &*one.kind).chain(SUBJECTS).collect();
-    check_without(&args.without, &known)?;
+    let unregistered = client.get::<UnregisteredKinds>("/backup")?.value.unregistered;
+    let kinds = contents.kinds.iter().map(|one| &*one.kind).chain(unregistered.iter().map(String::as_str));
+    check_without(&args.without, &Vec::from_iter(kinds.chain(SUBJECTS)))?;
 
     kinds_to_write(&contents, args)?;
-
-    let unregistered = client.get::<UnregisteredKinds>("/backup")?.value.unregistered;
-    for kind in &unregistered {
-        eprintln!(
-            "warning: the cluster keeps data of {kind}, which its program no longer registers; the backup only names it. \
-             `tumen data salvage` saves it from a stopped node"
-        );
-    }
 
     if let Ok(Some(missing)) = abandoning::missing(client) {
         eprintln!("warning: after an abandoned restore the cluster lacks {missing}, and so does this backup");
@@ -87,8 +86,9 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     // A node of 0.1.13 reports only the second fact, which implies the first.
     let has_nodes_before_0_1_13 = !support.has_present_effect_ids && !support.can_restore_entity;
     let manifest = create(&args.dir, args.common.json, |archive| {
-        let written = write_with_retries(client, args, contents, archive)?;
-        Ok(Manifest { unregistered, settings, has_nodes_before_0_1_13, ..written })
+        let mut written = write_with_retries(client, args, contents, archive)?;
+        add_unregistered(client, &mut written)?;
+        Ok(Manifest { settings, has_nodes_before_0_1_13, ..written })
     })?;
 
     if !manifest.is_one_moment {
@@ -101,6 +101,47 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
         && let Err(err) = record(client, &manifest)
     {
         eprintln!("warning: the backup is complete, but status and metrics don't show it: {err}");
+    }
+    Ok(())
+}
+
+/// Records the stored kinds that the contacted node's program doesn't have. The backup is incomplete unless it excludes them.
+/// This runs last, because a deploy may remove a kind during the backup.
+fn add_unregistered(client: &Client, manifest: &mut Manifest) -> Result<(), CliError> {
+    let begun = Instant::now();
+    let UnregisteredKinds { unregistered, unanswered } = loop {
+        let found = match client.get::<UnregisteredKinds>("/backup") {
+            Ok(found) => found.value,
+            Err(err) if begun.elapsed() >= ANSWER_WITHIN => return Err(err),
+            // The node may be restarting.
+            Err(_) => {
+                contents_when_back(client)?;
+                continue;
+            }
+        };
+        if found.unanswered.is_empty() || !manifest.missing.is_empty() || begun.elapsed() >= ANSWER_WITHIN {
+            break found;
+        }
+        std::thread::sleep(ANSWER_RETRY_DELAY);
+    };
+
+    if manifest.missing.is_empty() && !unanswered.is_empty() {
+        let what =
+            format!("any data of unregistered kinds on {}, which didn't respond", unanswered.join(", "));
+        manifest.missing.push(MissingData::new("cluster", what));
+    }
+    for kind in unregistered {
+        if manifest.files.iter().any(|file| file.kind.as_ref() == Some(&kind)) {
+            continue;
+        }
+        if !manifest.without.contains(&kind) {
+            let what = format!(
+                "the data of {kind}, which this node's program doesn't register; deploy a program that does, or exclude the \
+                 kind with --without {kind}"
+            );
+            manifest.missing.push(MissingData::new("cluster", what));
+        }
+        manifest.unregistered.push(kind);
     }
     Ok(())
 }

@@ -102,6 +102,14 @@ pub(crate) struct RestoreArgs {
     /// backup. --replace always replaces the messages, so this flag changes nothing there.
     #[arg(long, requires = "over_data")]
     drop_messages: bool,
+    /// With --entity: deliver the pending messages and effects that the entity has produced since the backup, although
+    /// the restore rolls back their causes. If there may be any, the restore needs this flag or --drop-messages.
+    #[arg(long, requires = "entity", conflicts_with = "drop_messages")]
+    keep_messages: bool,
+    /// Restore the state of workers without the fields and variants that the deployed application doesn't know. That
+    /// data is LOST. Without this flag, such a backup is rejected.
+    #[arg(long, conflicts_with = "entity")]
+    drop_unknown_fields: bool,
     /// Pause all effects, projections, schedules, timers and tasks until you run `tumen effects release`. Use this flag
     /// for a restore drill. Otherwise pending effects in the backup, such as charges and emails, run immediately.
     #[arg(long)]

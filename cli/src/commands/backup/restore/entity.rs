@@ -35,6 +35,9 @@ const PAUSED: &str = "the application may be PAUSED, with a part of the entity w
 const MAY_STILL_RUN: &str = "the restore may still run when its turn comes in the entity's mailbox, and then replaces the whole \
     entity; nothing is paused. Run the command again to be sure of the outcome";
 
+const NEEDS_CHOICE: &str = "messages or effects may be waiting whose causes the restore would roll back, so a transfer could arrive \
+    without its debit. Nothing was changed. --dry-run lists them. --drop-messages drops them, and --keep-messages delivers them";
+
 /// The lines that a backup has of one entity.
 #[derive(Default)]
 struct Found {
@@ -78,12 +81,19 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     };
     // A handler must not run between two log entries, so a large entity needs the pause.
     let len: usize = found.state.iter().chain(&found.keys).map(String::len).sum();
-    let pauses = check_unfinished(client, &begin, args)? || len > AT_ONCE_LEN;
+    let continues = check_unfinished(client, &begin, args)?;
+    let pauses = continues || len > AT_ONCE_LEN;
 
     let overdue = format!("run_overdue={}", args.run_overdue);
     if args.dry_run {
         let report = found.send(client, &[], None, &format!("check=true&{overdue}"))?;
         return report.print(archive, id, args);
+    }
+
+    // The node checks this again while it holds the entity. Checking first spares the question and the pause.
+    let has_chosen = args.drop_messages || args.keep_messages;
+    if !has_chosen && found.send(client, &[], None, &format!("check=true&{overdue}"))?.needs_choice() {
+        return Err(CliError::Backup(NEEDS_CHOICE.into()));
     }
 
     let drops = if args.drop_messages {
@@ -94,18 +104,20 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let pause = if pauses { " The entity is large, so the whole application pauses meanwhile." } else { "" };
     args.consent.ask(&format!("The restore replaces {id} by its state in the backup.{drops}{pause}"))?;
 
-    let options = format!("{overdue}&drop_messages={}", args.drop_messages);
+    let options =
+        format!("{overdue}&drop_messages={}&keep_messages={}", args.drop_messages, args.keep_messages);
     let report = if pauses {
         on_interrupt(|| format!("interrupted: {PAUSED}"));
-        found.send_in_pause(client, &begin, &overdue, &options).map_err(|reason| {
-            match unfinished(client) {
+        let first = format!("{overdue}&keep_messages={has_chosen}");
+        found.send_in_pause(client, &begin, continues, &first, &options).map_err(
+            |reason| match unfinished(client) {
                 Ok(None) => reason,
                 Ok(Some(_)) | Err(_) => CliError::Backup(format!("{reason}; {PAUSED}")),
-            }
-        })?
+            },
+        )?
     } else {
         on_interrupt(|| format!("interrupted: {MAY_STILL_RUN}"));
-        found.send(client, &found.state[1..], Some(&found.keys), &options)?
+        found.send(client, &found.state[1..], Some(&found.keys), &options).map_err(explain_choice)?
     };
     report.print(archive, id, args)?;
 
@@ -179,12 +191,14 @@ impl Found {
         Ok(client.post_bytes(&format!("/backup/entity?{query}"), body.as_bytes())?.value)
     }
 
-    /// Writes the entity in pieces while the application pauses.
+    /// Writes the entity in pieces while the application pauses. `first` and `options` are the parameters of the first and
+    /// the last piece.
     fn send_in_pause(
         &self,
         client: &Client,
         begin: &BeginRestore,
-        overdue: &str,
+        continues: bool,
+        first: &str,
         options: &str,
     ) -> Result<EntityRestoreReport, CliError> {
         let begun = client.post::<UnfinishedRestore>("/restore", begin)?.value;
@@ -201,7 +215,13 @@ impl Found {
         let protects_letter =
             |line: &String| message_of_key(line.as_bytes()).is_some_and(|id| self.letter_ids.contains(&id));
         let (first_keys, other_keys): (Vec<_>, Vec<_>) = self.keys.iter().cloned().partition(protects_letter);
-        self.send(client, &[], Some(&first_keys), &format!("{overdue}&{query}"))?;
+        if let Err(reason) = self.send(client, &[], Some(&first_keys), &format!("{first}&{query}")) {
+            // The entity is unchanged, unless an earlier command has written a part of it.
+            if needs_choice(&reason) && !continues {
+                end_pause(client, &query)?;
+            }
+            return Err(explain_choice(reason));
+        }
 
         for piece in self.state[1..].chunks(ITEMS_AT_ONCE) {
             post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?{query}"), piece.concat().as_bytes())?;
@@ -212,9 +232,23 @@ impl Found {
 
         // Messages are dropped only once the entity is whole. The items stay, because the record has their mark.
         let report = self.send(client, &[], None, &format!("{options}&{query}"))?;
-        // A restore that is finished in its first stage counts as abandoned.
-        let last = client.post_bytes::<UnfinishedRestore>(&format!("/restore/children?{query}"), b"")?;
-        client.delete(&format!("/restore?restore={}", last.value.id))?;
+        end_pause(client, &query)?;
         Ok(report)
     }
+}
+
+fn end_pause(client: &Client, query: &str) -> Result<(), CliError> {
+    // A restore that is finished in its first stage counts as abandoned.
+    let last = client.post_bytes::<UnfinishedRestore>(&format!("/restore/children?{query}"), b"")?;
+    client.delete(&format!("/restore?restore={}", last.value.id))?;
+    Ok(())
+}
+
+fn needs_choice(error: &CliError) -> bool {
+    matches!(error, CliError::Rejected(reason) if reason.code == "messages_waiting")
+}
+
+/// The node's error names the parameters of its route, and the operator needs the flags.
+fn explain_choice(error: CliError) -> CliError {
+    if needs_choice(&error) { CliError::Backup(NEEDS_CHOICE.into()) } else { error }
 }

@@ -25,6 +25,8 @@ pub(super) struct Scope {
     pub(super) has_cuts: bool,
     /// True if the keys of each entity or key that it writes are deleted first.
     pub(super) forgets_keys: bool,
+    /// True if workers are restored without the data that the cluster's program doesn't know.
+    drops_unknown_fields: bool,
 }
 
 impl Scope {
@@ -58,7 +60,13 @@ impl Scope {
         let names = args.partition.iter().map(name_of).collect::<Result<_, _>>()?;
         let forgets_keys =
             has_cuts && (args.overwrite || args.replace) && !args.without.iter().any(|name| name == KEYS);
-        Ok(Self { names, can_check: can_replace, has_cuts, forgets_keys })
+        Ok(Self {
+            names,
+            can_check: can_replace,
+            has_cuts,
+            forgets_keys,
+            drops_unknown_fields: args.drop_unknown_fields,
+        })
     }
 
     /// Returns whether the restore concerns the whole application. Its actors then restart, as after a crash.
@@ -83,9 +91,14 @@ impl Scope {
         }
     }
 
-    /// The last parameter of a request, if it needs one.
+    /// The last parameters of a request, if it needs any.
     pub(super) fn query(&self) -> String {
-        if self.names.is_empty() { String::new() } else { format!("&partitions={}", self.list()) }
+        let mut query =
+            if self.names.is_empty() { String::new() } else { format!("&partitions={}", self.list()) };
+        if self.drops_unknown_fields {
+            query += "&drop_unknown_fields=true";
+        }
+        query
     }
 
     /// Its partitions, without directories.

@@ -44,6 +44,12 @@ struct Pending {
 }
 
 impl EntityRestoreReport {
+    /// Returns whether messages may be waiting whose causes the restore rolls back.
+    pub(super) fn needs_choice(&self) -> bool {
+        let mut waiting = self.pending.iter().chain(&self.unknown).filter(|it| it.found_in == "cluster");
+        waiting.any(|it| it.fate.needs_choice()) || !self.unanswered.is_empty()
+    }
+
     pub(super) fn print(&self, archive: &Archive, id: &str, args: &RestoreArgs) -> Result<(), CliError> {
         let Self { overdue, schedules, pending, unknown, unanswered, has_unknown_keys } = self;
         if *has_unknown_keys {
@@ -76,7 +82,13 @@ impl EntityRestoreReport {
         print_line(
             "messages that were both sent and handled since the backup are not listed, and keep their effects",
         )?;
-        let outcome = if args.dry_run { "can be restored; nothing was changed" } else { "is restored" };
+        let outcome = if !args.dry_run {
+            "is restored"
+        } else if self.needs_choice() && !args.drop_messages && !args.keep_messages {
+            "can be restored with --drop-messages or --keep-messages; nothing was changed"
+        } else {
+            "can be restored; nothing was changed"
+        };
         Ok(print_line(format_args!("{id} {outcome}"))?)
     }
 }
