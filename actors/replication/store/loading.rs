@@ -389,6 +389,8 @@ impl Reader {
         }
 
         if segments::failed_sync(&self.dir).is_set()? {
+            // The operator has to know this even if no replica is missing anything.
+            tracing::warn!(data_dir = %self.dir.path_of("").display(), "an fsync of the last run failed, check the disk");
             self.distrust("an fsync of the last run failed");
         }
         if has_crashed && self.dir.machine_boot().as_ref() != Some(&manifest.machine_boot) {
