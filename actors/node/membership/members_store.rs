@@ -22,7 +22,7 @@ use tumen_core::ids::{ClusterName, NodeBoot, NodeName};
 use crate::cluster::membership::Members;
 use crate::cluster::snapshots::Snapshots;
 use crate::task;
-use crate::{private_files, store};
+use crate::{durable, private_files, store};
 
 /// The most bytes of the file that are read.
 const LEN_MAX: u64 = 1 << 20;
@@ -112,8 +112,7 @@ impl MembersStore {
             let mut file = private_files::create(&draft)?;
             file.write_all(record.to_string().as_bytes())?;
             file.sync_all()?;
-            fs::rename(&draft, &self.path)?;
-            File::open(&self.dir)?.sync_all()
+            durable::rename(&draft, &self.path)
         })();
         if written.is_err() {
             // The draft may not exist.
