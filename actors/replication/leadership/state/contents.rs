@@ -5,6 +5,7 @@ use std::ops::Bound::Unbounded;
 
 use bytes::Bytes;
 use tumen_core::cluster::deploys::stored_kinds::{DataKind, DataKinds};
+use tumen_core::encoding::decode_positional;
 use tumen_core::ids::{Kind, KindId};
 use tumen_core::partitions::entry::LogEntry;
 use tumen_core::table::entities::{WORKER_KIND, split_id};
@@ -66,7 +67,26 @@ impl ReplicatedState {
 impl Contents {
     /// Returns the kinds that have data, among those that are `wanted`. It may read the table's files.
     pub(crate) async fn kinds(self, wanted: impl Fn(&DataKind) -> bool + Send + 'static) -> DataKinds {
+        // This runs at intervals for every replica, and usually has nothing to read.
+        let reads_rows = self.kinds_in_table().iter().any(&wanted);
+        if !reads_rows && self.unregistered_rows.is_empty() && self.unapplied.is_empty() {
+            return self.find_kinds(wanted);
+        }
         self.table.clone().run(move |_| self.find_kinds(wanted)).await
+    }
+
+    /// The kinds that may have rows, by the table's statistics. Those still count some rows that were deleted.
+    fn kinds_in_table(&self) -> DataKinds {
+        let mut names = BTreeSet::from_iter(self.table.read().entity_counts().into_keys());
+        // The counts are missing the entities since the last checkpoint, and the sizes include tumen's own rows.
+        let sized = self.table.lens().into_iter().map(|(name, _)| name.to_string());
+        names.extend(sized.filter(|name| name != KV_KIND && !name.starts_with("tumen.")));
+
+        let mut kinds: DataKinds = names.into_iter().map(DataKind::Entity).collect();
+        if self.table.read().stored_len(Part::Values) > 0 {
+            kinds.insert(DataKind::Worker(KV_KIND.to_owned()));
+        }
+        kinds
     }
 
     fn find_kinds(mut self, wanted: impl Fn(&DataKind) -> bool) -> DataKinds {
@@ -95,17 +115,18 @@ impl Contents {
         let mut found: DataKinds = workers.keys().map(|kind| DataKind::Worker(kind.to_string())).collect();
         found.retain(&wanted);
 
-        let values = DataKind::Worker(KV_KIND.to_owned());
-        if wanted(&values) && self.has_values(&later) {
-            found.insert(values);
+        let mut candidates = self.kinds_in_table();
+        let entities = later.entities.keys().filter_map(|id| split_id(id));
+        candidates.extend(entities.map(|(name, _)| DataKind::Entity(name.to_owned())));
+        if later.has_unread_values || !later.values.is_empty() {
+            candidates.insert(DataKind::Worker(KV_KIND.to_owned()));
         }
 
-        // The sizes also list kinds whose rows are all deleted, and tumen's own rows.
-        let mut names: BTreeSet<String> =
-            self.table.lens().iter().map(|(kind, _)| kind.to_string()).collect();
-        names.extend(later.entities.keys().filter_map(|id| Some(split_id(id)?.0.to_owned())));
-        let entities = names.into_iter().map(DataKind::Entity);
-        found.extend(entities.filter(|kind| wanted(kind) && self.has_entities(kind.name(), &later)));
+        let has_rows = |kind: &DataKind| match kind {
+            DataKind::Entity(name) => self.has_entities(name, &later),
+            DataKind::Worker(_) => self.has_values(&later),
+        };
+        found.extend(candidates.into_iter().filter(&wanted).filter(has_rows));
         found
     }
 
@@ -135,7 +156,9 @@ impl LaterRows {
                 self.add_change(part, change);
             }
         } else {
-            self.has_unread_values |= !state.is_empty();
+            // The store's state is its map, which begins with its length, and its newest version.
+            let is_empty = state.is_empty() || matches!(decode_positional::<(u64, u64)>(&state), Ok((0, _)));
+            self.has_unread_values |= !is_empty;
         }
 
         for change in changes.map_while(|change| change) {
