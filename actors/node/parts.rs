@@ -11,7 +11,7 @@ use super::arbiter::record::Arbitration;
 use super::configuration::cluster_config::ClusterConfig;
 use super::consensus::leader_requests::LeaderRequests;
 use super::consensus::raft_node::CurrentRaftNode;
-use super::deploys::kind_guard::KindGuard;
+use super::deploys::known_kinds::KindGuard;
 use super::lifecycle::Lifecycle;
 use super::membership::cluster_identity::ClusterIdentity;
 use super::membership::cluster_view::ClusterView;

@@ -31,7 +31,7 @@ use super::configuration::cluster_settings::{self, ClusterSettings};
 use super::configuration::cluster_wide::ConfigClient;
 use super::configuration::limit_settings;
 use super::deploys::readiness::Readiness;
-use super::deploys::removed_kinds::RemovedWorkers;
+use super::deploys::removed_workers::RemovedWorkers;
 use super::deploys::rollout;
 use super::entities::entity_events::EventRequests;
 use super::entities::entity_records::EntityClient;

@@ -11,6 +11,7 @@
 pub(crate) mod changed_methods;
 pub(crate) mod readiness;
 pub(crate) mod removed_kinds;
+pub(crate) mod removed_workers;
 pub(crate) mod rollout;
 pub(crate) mod rollout_blockers;
 pub(crate) mod stop_report;

@@ -76,6 +76,6 @@ async fn a_lone_node_is_healthy_unless_it_was_set_up_for_more_or_has_lost_a_memb
     let second = Process(command.spawn().unwrap());
     wait_for(&node, 2, Status::Degraded, &["copies_missing"]).await;
     drop(second);
-    wait_for(&node, 1, Status::Degraded, &["copies_missing"]).await;
+    wait_for(&node, 1, Status::Degraded, &["copies_missing", "single_replica"]).await;
     node.stop().await;
 }

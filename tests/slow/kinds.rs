@@ -241,6 +241,13 @@ async fn writes_of_a_single_new_node_outlive_it_on_nodes_that_lack_their_kind() 
 #[tokio::test]
 async fn a_kind_that_needs_the_disks_of_its_replicas_waits_for_the_end_of_its_deploy() {
     let mut deploys = Deploys::start(6, 3, &[Kind::Credits]).await;
+    deploys
+        .cluster
+        .any_node()
+        .admin()
+        .set_cluster_setting(tumen::ClusterSetting::Mode(Mode::Sync))
+        .await
+        .unwrap();
     deploys.release(&[Kind::Credits, Kind::Ledger]);
     deploys.cluster.restart(0).await;
     deploys.cluster.settle().await;

@@ -28,7 +28,7 @@ use crate::node::configuration::cluster_config::ClusterConfig;
 use crate::node::configuration::settings::Settings;
 use crate::node::consensus::leader_requests::{LeaderRequests, LocalResponder};
 use crate::node::consensus::raft_node::CurrentRaftNode;
-use crate::node::deploys::kind_guard::KindGuard;
+use crate::node::deploys::known_kinds::KindGuard;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::membership::cluster_identity::ClusterIdentity;
 use crate::node::membership::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};

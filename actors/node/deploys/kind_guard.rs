@@ -13,22 +13,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::deploys::stored_kinds::{
-    DataKind, DataKinds, DeclaredKinds, HiddenData, KindHistory, must_consult,
+    DataKind, DataKinds, HiddenData, KindHistory, must_consult,
 };
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{ClusterId, NodeBoot};
-use tumen_core::table::entities::WORKER_KIND;
+use tumen_core::ids::NodeBoot;
 
-use crate::calls::Kinds;
-use crate::cluster::pubsub::Hub;
-use crate::node::configuration::settings::Settings;
-use crate::node::health::retained_report::RetainedReport;
+use super::known_kinds::{KindReport, Memory};
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::store::{Batch, Keyspace};
@@ -39,63 +33,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Key of the [`Memory`] in the store of the votes.
 const MEMORY_KEY: &[u8] = b"kinds-had";
 
-/// This node's program, and what the node knows about the kinds of its cluster.
-pub(crate) struct KindGuard {
-    declared: DeclaredKinds,
-    reports: RetainedReport<KindReport>,
-    memory: Mutex<Memory>,
-}
-
-/// The kinds that one cluster has had.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Memory {
-    cluster: Option<ClusterId>,
-    had: DataKinds,
-}
-
-/// What one node tells the others. It is empty unless a node is joining, or a kind was removed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct KindReport {
-    /// The stored kinds are those on this node. They are listed only for the nodes in `answered`.
-    history: KindHistory,
-    /// The joining nodes for which this node has searched its replicas.
-    answered: BTreeSet<NodeBoot>,
-    /// The kinds that have data on this node, and that no member declares.
-    undeclared: DataKinds,
-}
-
 /// Whether this node may join its cluster.
 enum Verdict {
     Accepted,
     /// A peer has not reported yet.
     Undecided,
     Rejected(HiddenData),
-}
-
-impl KindGuard {
-    pub(crate) fn new(settings: &Settings, kinds: &Kinds, hub: &Hub) -> Self {
-        let mut declared = DeclaredKinds { removed: settings.removed_kinds.clone(), ..Default::default() };
-        // A node that hosts no partitions can't hide their data.
-        if settings.weight > 0 {
-            let workers = kinds.iter().filter(|it| it.is_replicated() && it.name.as_str() != WORKER_KIND);
-            declared.registered.extend(workers.map(|kind| DataKind::Worker(kind.name.to_string())));
-            let entities = crate::entities::kinds_in(kinds).all;
-            declared.registered.extend(entities.iter().map(|kind| DataKind::Entity(kind.name.to_owned())));
-        }
-        Self { declared, reports: RetainedReport::new(hub, "stored-kinds"), memory: Mutex::default() }
-    }
-
-    /// The kinds that no member declares, and whose data any member stores.
-    pub(crate) fn undeclared(&self, snapshot: &Snapshot) -> DataKinds {
-        let reports = self.reports.collect(|publisher| snapshot.names(publisher));
-        let kinds = reports.flat_map(|(_, report)| report.undeclared);
-        kinds.filter(|kind| !kind.is_declared_in(snapshot)).collect()
-    }
-
-    fn had_in(&self, cluster: Option<ClusterId>) -> DataKinds {
-        let memory = self.memory.lock();
-        if memory.cluster == cluster { memory.had.clone() } else { DataKinds::new() }
-    }
 }
 
 /// Checks the program against this node's own disk, before the node connects to any other.
@@ -112,7 +55,7 @@ pub(crate) async fn check_disk(parts: &NodeParts) -> Result<(), HiddenData> {
         memory.add_members_of(&snapshot);
     }
     if memory != written {
-        memory.write(parts);
+        write_memory(parts, &memory);
     }
     guard.memory.lock().clone_from(&memory);
 
@@ -251,7 +194,7 @@ fn remember(parts: &NodeParts, snapshot: &Snapshot, undeclared: &DataKinds) {
 
     let previous = std::mem::replace(&mut *guard.memory.lock(), next.clone());
     if previous != next {
-        next.write(parts);
+        write_memory(parts, &next);
     }
 }
 
@@ -284,15 +227,6 @@ async fn publish(parts: &NodeParts, snapshot: Option<&Snapshot>, peers: &[Greeti
     }
 }
 
-impl Memory {
-    fn add_members_of(&mut self, snapshot: &Snapshot) {
-        if self.cluster != Some(snapshot.cluster) {
-            *self = Self { cluster: Some(snapshot.cluster), had: DataKinds::new() };
-        }
-        self.had.extend(DataKind::announced_in(snapshot));
-    }
-
-    fn write(&self, parts: &NodeParts) {
-        parts.raft.store().write_soon(Batch::new().put(Keyspace::Node, MEMORY_KEY, codec::encode(self)));
-    }
+fn write_memory(parts: &NodeParts, memory: &Memory) {
+    parts.raft.store().write_soon(Batch::new().put(Keyspace::Node, MEMORY_KEY, codec::encode(memory)));
 }

@@ -35,6 +35,12 @@ async fn wait_for_health(nodes: &[&Runtime], status: Status, expected: &[&str]) 
     panic!("not {status} for {expected:?}: {all:?}");
 }
 
+/// Clears the warning that a failover causes, because one kind of these nodes has the mode `async`.
+async fn acknowledge_loss(node: &Runtime) {
+    until("the failover is reported", || codes(node).contains(&"writes_maybe_lost")).await;
+    node.acknowledge_power_cut(Duration::from_secs(5)).await.unwrap();
+}
+
 /// The events about the cluster's health, as statuses and codes.
 fn health_changes(
     events: &mut broadcast::Receiver<Event>,
@@ -70,6 +76,7 @@ async fn a_cluster_that_loses_a_node_is_degraded_until_it_is_back() {
     let mut events: Vec<_> = nodes.iter().map(Runtime::events).collect();
     world.crash(gone.id());
     let survivors: Vec<&Runtime> = nodes.iter().collect();
+    acknowledge_loss(survivors[0]).await;
     wait_for_health(&survivors, Status::Degraded, &["copies_missing", "node_lost"]).await;
     for node in &survivors {
         let seen = seen(node);
@@ -146,6 +153,8 @@ async fn a_lost_partition_is_critical_on_every_node_and_healed_is_healthy() {
     until("it has no lease", || codes(cut_off).contains(&"no_lease")).await;
     assert_eq!(seen(cut_off).status, Status::Critical);
     world.heal_all();
+    wait_for_health(&nodes.iter().collect::<Vec<_>>(), Status::Degraded, &["writes_maybe_lost"]).await;
+    acknowledge_loss(survivors[0]).await;
     wait_for_health(&nodes.iter().collect::<Vec<_>>(), Status::Healthy, &[]).await;
 }
 

@@ -172,7 +172,8 @@ fn features_tell_the_release() {
             0..7 => Release::V0_1_0,
             7..15 => Release::V0_1_1,
             15..19 => Release::V0_1_2,
-            _ => Release::V0_1_6,
+            19..47 => Release::V0_1_6,
+            _ => Release::V0_1_14,
         };
         assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);
     }

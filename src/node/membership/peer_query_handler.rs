@@ -13,7 +13,7 @@ use crate::compat::questions;
 use crate::node::children::declarations::Declarations;
 use crate::node::children::supervision::restart::Restarts;
 use crate::node::children::supervision::tree::Trees;
-use crate::node::deploys::removed_kinds::RemovedWorkers;
+use crate::node::deploys::removed_workers::RemovedWorkers;
 use crate::node::entities::index_client::IndexClient;
 use crate::node::entities::purge::Purges;
 use crate::node::health::load::Loads;

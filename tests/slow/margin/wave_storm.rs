@@ -75,6 +75,8 @@ struct Wave {
     /// 0: the nodes have none.
     zones: usize,
     mode: Mode,
+    /// The minimum write quorum, if an operator sets one.
+    min_replicas: Option<u32>,
     has_disks: bool,
     /// The nodes that stop, each with the delay of its signal.
     stops: Vec<(usize, Duration)>,
@@ -134,6 +136,7 @@ fn nodes_whose_copies_are_too_slow_use_their_time_and_name_the_partitions() {
         nodes: 6,
         zones: 0,
         mode: Mode::Strong,
+        min_replicas: None,
         has_disks: true,
         stops: [0, 1, 2].map(|number| (number, Duration::ZERO)).into(),
         copy_time: 50 * SECOND,
@@ -144,14 +147,14 @@ fn nodes_whose_copies_are_too_slow_use_their_time_and_name_the_partitions() {
     assert_eq!(outcome.took.as_secs(), STOP_DEADLINE.as_secs() * 9 / 10);
 }
 
-/// `min-replicas` is 1 in this mode.
 #[test]
-fn in_sync_the_last_replica_continues_if_copies_are_too_slow() {
+fn with_a_minimum_of_one_the_last_replica_continues_if_copies_are_too_slow() {
     let wave = Wave {
         seed: 1,
         nodes: 4,
         zones: 0,
         mode: Mode::Sync,
+        min_replicas: Some(1),
         has_disks: true,
         stops: [0, 1].map(|number| (number, Duration::ZERO)).into(),
         copy_time: 50 * SECOND,
@@ -178,7 +181,7 @@ impl Wave {
             stops.push((running.remove(random.index(running.len())), delay));
             delay += Duration::from_millis(random.below(gap_max_ms + 1));
         }
-        Self { seed, nodes, zones, mode, has_disks, stops, copy_time }
+        Self { seed, nodes, zones, mode, min_replicas: None, has_disks, stops, copy_time }
     }
 
     /// The end of the runtime frees the cluster's memory.
@@ -252,7 +255,11 @@ impl Wave {
             let node = node.partitions(PARTITIONS).mode(mode).stop_deadline(STOP_DEADLINE);
             node.set("handover_bytes_per_second", rate.to_string()).register::<Store>()
         };
-        builder.start(setup).await
+        let cluster = builder.start(setup).await;
+        if self.min_replicas.is_some() {
+            cluster.any_node().admin().set_min_replicas(self.min_replicas).await.unwrap();
+        }
+        cluster
     }
 
     /// Returns the time until all these nodes have exited.
