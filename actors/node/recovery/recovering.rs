@@ -140,7 +140,8 @@ pub(crate) fn recovery_hint(parts: &NodeParts) -> Option<&'static str> {
 
     let long = parts.runtime.lease_guard.closed_for().is_some_and(|closed| closed >= HINT_AFTER);
     (long && parts.arbitration.is_none() && !parts.identity.each_side_serves() && lineage(parts).is_some()).then_some(
-        "if a majority of the voters is lost for good, `tumen cluster recover` continues with the data of this node",
+        "start the missing nodes, above all the one that stopped last; only if a majority of the voters is lost for good, \
+         `tumen cluster recover` continues with the data of this node",
     )
 }
 

@@ -1,8 +1,8 @@
 //! The minimum write quorum, called the *floor* in the code, like Kafka's `min.insync.replicas`. No failure and no stop
 //! of a node takes a partition's write quorum below it: the partition stalls instead.
 //!
-//! By default, the floor follows from a partition's size: it is 2 once the partition has had three replicas, and otherwise
-//! 1. A partition's `high` is that record, and its write quorum never falls below half of `high`. So the default floor only
+//! By default, the floor follows from a partition's size: it is 2 once the partition has had three replicas, and otherwise 1.
+//! A partition's `high` is that record, and its write quorum never falls below half of `high`. So the default floor only
 //! has to keep `high` at three, until the cluster shrinks for good. An operator's setting replaces the default.
 //!
 //! The floor only forbids changes of the replica set. So a partition that has not reached it yet, as on the first node of a

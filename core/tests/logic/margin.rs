@@ -11,7 +11,7 @@ use tumen_core::cluster::membership::labels::Labels;
 use tumen_core::cluster::membership::member::{Announcement, Status};
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::Departure;
-use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::replication::quorum_floor::Floor;
 use tumen_core::ids::{Boot, GroupId, Kind, NodeName, PartitionId, StoreId};
 use tumen_core::random::mix;
@@ -107,7 +107,8 @@ fn the_floor_decides_whether_one_of_two_replicas_continues() {
     let mut facts = one_partition(&[0, 1]);
     assert_eq!(without(&facts, &[0]), []);
 
-    edit(&mut facts).groups[0].spec.mode = Mode::Strong;
+    // The partition has had three replicas.
+    edit(&mut facts).groups[0].assignments[0].high = 3;
     assert_eq!(without(&facts, &[0]), [PartitionsStalled]);
 }
 
@@ -138,7 +139,7 @@ fn stop(facts: &mut Facts, nodes: &[usize]) {
 #[test]
 fn a_stopping_node_waits_for_a_replica_that_is_not_assigned_yet() {
     let mut facts = one_partition(&[0, 1]);
-    edit(&mut facts).groups[0].spec.mode = Mode::Strong;
+    edit(&mut facts).groups[0].assignments[0].high = 3;
     stop(&mut facts, &[1, 4]);
     let exit = Exit::of(&facts, &name(1));
     assert!(exit.awaits_quorum);

@@ -26,7 +26,7 @@ async fn a_data_dir_is_a_simulated_disk_that_can_be_lost() {
 #[tokio::test]
 async fn only_a_power_cut_loses_what_no_fsync_has_covered() {
     for (is_power_cut, expected) in [(false, 3), (true, 1)] {
-        let cluster = TestCluster::new(3).seed(1).disks().start(counters).await;
+        let cluster = TestCluster::new(3).seed(1).disks().start(|node| counters(node).mode(Mode::Sync)).await;
         add(&cluster, 1).await;
         tokio::time::sleep(crate::SECOND).await;
         (0..3).for_each(|number| cluster.stall_disk(number));
