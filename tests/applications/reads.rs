@@ -191,7 +191,7 @@ async fn steady_writers_of_other_keys_do_not_slow_reads() {
         _ = futures_util::future::join_all(["bob", "carl", "dora", "emil"].map(&write)) => unreachable!("they never stop"),
         means = read => means,
     };
-    println!("mean latency with fsyncs of {FSYNC:?}: query {query_time:?}, GET {get_time:?}");
+    eprintln!("mean latency with fsyncs of {FSYNC:?}: query {query_time:?}, GET {get_time:?}");
     assert!(query_time < FSYNC / 10, "{query_time:?}");
     assert!(get_time < FSYNC / 10, "{get_time:?}");
 }

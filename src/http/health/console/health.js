@@ -100,7 +100,8 @@ export function showHealth({ cluster, health, loads, format }) {
   ];
   const idle = cluster.nodes.length === 1 ? "This is the only node, so no other node has a replica of its data." : format.advice ? "" : "There is nothing to do.";
   if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", idle));
-  if (format.advice) reasons.push(reason("", `The cluster has data format ${format.format} and version ${format.cluster_version}.`, format.advice));
+  const behind = format.format === format.newest ? `The cluster's version is still ${format.cluster_version}.` : `The data format is still ${format.format}.`;
+  if (format.advice) reasons.push(reason("", behind, format.advice));
   show("reasons", ...reasons);
 }
 
