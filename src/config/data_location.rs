@@ -46,7 +46,8 @@ impl Config {
                 return Ok(());
             };
             return Err(problem(format!(
-                "the arbiter keeps no copy of {data}; {SET_DATA_DIR}, or {SET_MEMORY_ONLY}"
+                "the arbiter keeps no copy of {data}; {SET_DATA_DIR}, or {SET_MEMORY_ONLY}. With entities or replicated \
+                 workers, a takeover also waits for an operator, unless you set arbiter_may_lose_data"
             )));
         }
 
