@@ -122,7 +122,7 @@ fn check_all_there(cluster: &Cluster, acknowledged: &[(String, Instant)]) {
 #[test]
 fn strong_holds_for_every_write_that_is_acknowledged_after_the_command_returned() {
     let _alone = crate::alone();
-    let mut cluster = quick_start(&["--partitions", "16"]);
+    let mut cluster = quick_start(&["--partitions", "16", "--mode", "async"]);
     let clients = Clients::start(&cluster);
     clients.write_on();
     let printed = set(&cluster, 1, "mode", "strong");

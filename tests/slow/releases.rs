@@ -132,8 +132,9 @@ impl Release {
 
     fn register(&self, node: Builder) -> Builder {
         // Releases drop kinds on purpose, and may bring new ones in the same deploy.
-        let node =
-            ["bonus", "credits", "wallet", "account", "books"].into_iter().fold(node, Builder::removed_kind);
+        let node = ["bonus", "credits", "wallet", "account", "books", "desk"]
+            .into_iter()
+            .fold(node, Builder::removed_kind);
         let node = kinds::register(node, &self.kinds);
         let node = self.desk.iter().fold(node, |node, desk| desk.register(node));
         match self.shape {
