@@ -1,11 +1,11 @@
-//! Changes of directories that survive a power cut.
+//! Changes of files and directories that survive a power cut.
 //!
 //! An fsync of a file covers its contents, but not its name. A name is on disk only once its directory is synced, and that
 //! holds for the name of a directory too.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, BufWriter, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// Creates a directory and its missing parents with this mode, and waits until the disk has their names.
@@ -50,6 +50,30 @@ fn is_out_of_reach(error: &io::Error) -> bool {
     )
 }
 
+/// Creates or replaces a file as a whole, and waits until the disk has its contents and its name. The file gets this mode,
+/// without the bits of the umask.
+///
+/// A crash leaves the previous file intact, and may leave a file `NAME.RANDOM.partial`, which nothing reads.
+///
+/// # Errors
+/// The error of `fill` or of the operating system. The file has either its previous contents or all of the new ones.
+pub fn write(path: &Path, mode: u32, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+    let mut prefix = path.file_name().unwrap_or_default().to_owned();
+    prefix.push(".");
+    let partial = tempfile::Builder::new()
+        .prefix(&prefix)
+        .suffix(".partial")
+        .permissions(Permissions::from_mode(mode))
+        .tempfile_in(parent_of(path))?;
+
+    let mut writer = BufWriter::new(partial.as_file());
+    fill(&mut writer)?;
+    writer.into_inner()?.sync_all()?;
+
+    partial.persist(path)?;
+    sync_name(path)
+}
+
 /// Renames a file whose contents are on disk, and waits until the disk has the new name.
 ///
 /// # Errors
@@ -64,7 +88,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// # Errors
 /// The operating system's error.
 pub fn sync_name(file: &Path) -> io::Result<()> {
-    sync(or_current(file.parent().unwrap_or(file)))
+    sync(parent_of(file))
 }
 
 /// Waits until the disk has the contents of a file, or the names in a directory.
@@ -73,6 +97,10 @@ pub fn sync_name(file: &Path) -> io::Result<()> {
 /// The operating system's error.
 pub fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+fn parent_of(file: &Path) -> &Path {
+    or_current(file.parent().unwrap_or(file))
 }
 
 /// The parent of a bare file name is the empty path, which can't be opened.
@@ -123,6 +151,34 @@ mod tests {
         let data = dir.path().join("data");
         assert!(create_and_sync(&data, 0o700, |_| Err(io::Error::other("the disk failed"))).is_err());
         assert!(create_and_sync(&data, 0o700, |_| Err(ErrorKind::PermissionDenied.into())).is_ok());
+    }
+
+    #[test]
+    fn a_file_is_replaced_as_a_whole_or_not_at_all() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        write(&file, 0o600, |to| to.write_all(b"first")).unwrap();
+        write(&file, 0o600, |to| to.write_all(b"second")).unwrap();
+
+        let failed = write(&file, 0o600, |to| {
+            to.write_all(&[0; 100_000])?;
+            Err(ErrorKind::StorageFull.into())
+        });
+        assert_eq!(failed.unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(fs::read(&file).unwrap(), b"second");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_written_file_has_its_mode_without_the_umask() {
+        let dir = tempfile::tempdir().unwrap();
+        let mode = |name: &str| dir.path().join(name).metadata().unwrap().mode() & 0o777;
+        fs::write(dir.path().join("ordinary"), "").unwrap();
+        write(&dir.path().join("shared"), 0o666, |_| Ok(())).unwrap();
+        write(&dir.path().join("private"), 0o600, |_| Ok(())).unwrap();
+
+        assert_eq!(mode("shared"), mode("ordinary"));
+        assert_eq!(mode("private"), 0o600);
     }
 
     #[test]

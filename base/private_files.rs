@@ -1,7 +1,7 @@
 //! Files and directories that only this program's user can read, because applications may store confidential data.
 //!
-//! Existing files and directories keep their mode, because a backup program may rely on it; [`is_open_to_others`] finds such
-//! files, for a warning. On systems without file modes the system's defaults apply.
+//! Existing files and directories keep their mode unless they are replaced, because a backup program may rely on it;
+//! [`is_open_to_others`] finds such files, for a warning. On systems without file modes the system's defaults apply.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -24,6 +24,14 @@ pub fn create(path: &Path) -> io::Result<File> {
     options.write(true).create(true).truncate(true);
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     options.open(path)
+}
+
+/// Creates or replaces a file as a whole, with mode 0600, and waits until the disk has it.
+///
+/// # Errors
+/// As [`durable::write`](crate::durable::write).
+pub fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
+    crate::durable::write(path, 0o600, |file| file.write_all(contents))
 }
 
 /// Returns true if every user of this machine can read the file: its own mode and those of the directories above it allow

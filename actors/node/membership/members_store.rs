@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use tumen_core::cluster::membership::bootstrap::members_file::{KnownMember, MembersFile};
@@ -22,7 +22,7 @@ use tumen_core::ids::{ClusterName, NodeBoot, NodeName};
 use crate::cluster::membership::Members;
 use crate::cluster::snapshots::Snapshots;
 use crate::task;
-use crate::{durable, private_files, store};
+use crate::{private_files, store};
 
 /// The most bytes of the file that are read.
 const LEN_MAX: u64 = 1 << 20;
@@ -107,18 +107,7 @@ impl MembersStore {
     fn write(&self, members: Vec<KnownMember>) -> io::Result<()> {
         let record = MembersFile { join: self.join.clone(), data_dir: self.data_dir.clone(), members };
         private_files::create_dir_all(&self.dir)?;
-        let draft = self.path.with_extension(format!("{}.new", std::process::id()));
-        let written = (|| {
-            let mut file = private_files::create(&draft)?;
-            file.write_all(record.to_string().as_bytes())?;
-            file.sync_all()?;
-            durable::rename(&draft, &self.path)
-        })();
-        if written.is_err() {
-            // The draft may not exist.
-            let _ = fs::remove_file(&draft);
-        }
-        written
+        private_files::write(&self.path, record.to_string().as_bytes())
     }
 }
 

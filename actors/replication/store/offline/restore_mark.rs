@@ -2,7 +2,7 @@
 //! have deleted since the first.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -11,11 +11,10 @@ use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::ids::{Epoch, PartitionId};
 
 use crate::table::OlderRows;
-use crate::{codec, durable, private_files};
+use crate::{codec, private_files};
 
 /// The marks of a restore without the rows that may be outdated, and with them.
 const FILES: [&str; 2] = ["restored", "restored-older-rows"];
-const DRAFT: &str = "restored.new";
 
 /// One restore of a directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,11 +35,9 @@ impl RestoreMark {
     /// # Errors
     /// The operating system's error.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        // The mark gets its name only after the fsync, because a torn one would make every later restore fail.
-        let mut file = private_files::create(&dir.join(DRAFT))?;
-        file.write_all(&codec::encode_state(self).map_err(io::Error::other)?)?;
-        file.sync_all()?;
-        durable::rename(&dir.join(DRAFT), &dir.join(FILES[usize::from(self.has_older_rows)]))
+        // A torn mark would make every later restore fail.
+        let mark = codec::encode_state(self).map_err(io::Error::other)?;
+        private_files::write(&dir.join(FILES[usize::from(self.has_older_rows)]), &mark)
     }
 
     /// Removes the marks of a directory.
