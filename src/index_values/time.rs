@@ -1,4 +1,7 @@
 //! A point in time as a part of a value, and as a text of RFC 3339.
+//!
+//! humantime's calendar covers the years from 1970 to 9999, and a `SystemTime` covers far more. The calendar repeats after an *era*
+//! of 400 years, so each date is shifted by whole eras into that range.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,11 +12,8 @@ const TAG: u8 = b't';
 /// Added to the nanoseconds, so that each time is a positive number of 12 bytes.
 const BIAS: i128 = 1 << 95;
 const SECOND_NANOS: i128 = 1_000_000_000;
-const DAY_SECONDS: i128 = 86_400;
-/// Number of days after which the calendar repeats: 400 years.
-const ERA_DAYS: i128 = 146_097;
-/// Number of days from 0000-03-01 to 1970-01-01. A year that begins in March ends with its leap day.
-const EPOCH_DAY: i128 = 719_468;
+const ERA_YEARS: i128 = 400;
+const ERA_SECONDS: i128 = 146_097 * 86_400;
 
 /// Nanoseconds since 1970.
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ impl Time {
         };
 
         let minutes = i128::from(time.hour) * 60 + i128::from(time.minute) - offset_minutes;
-        let seconds = days_of(date?) * DAY_SECONDS + minutes * 60 + i128::from(time.second.unwrap_or(0));
+        let seconds = start_of(date?)? + minutes * 60 + i128::from(time.second.unwrap_or(0));
         Some(Self(seconds * SECOND_NANOS + i128::from(time.nanosecond.unwrap_or(0))))
     }
 
@@ -63,40 +63,61 @@ impl Time {
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0.div_euclid(SECOND_NANOS);
-        let (year, month, day) = date_of(seconds.div_euclid(DAY_SECONDS));
+        let shifted = UNIX_EPOCH + Duration::from_secs(seconds.rem_euclid(ERA_SECONDS) as u64);
+        let shifted = humantime::format_rfc3339_seconds(shifted).to_string();
+        let (year, rest) = shifted.trim_end_matches('Z').split_at(4);
+
+        let year =
+            year.parse::<i128>().map_err(|_| fmt::Error)? + seconds.div_euclid(ERA_SECONDS) * ERA_YEARS;
         match year {
             0..=9999 => write!(f, "{year:04}")?,
             _ => write!(f, "{year:+07}")?,
         }
 
-        let of_day = seconds.rem_euclid(DAY_SECONDS);
-        write!(f, "-{month:02}-{day:02}T{:02}:{:02}:{:02}", of_day / 3600, of_day / 60 % 60, of_day % 60)?;
         let fraction = format!(".{:09}", self.0.rem_euclid(SECOND_NANOS));
-        write!(f, "{}Z", fraction.trim_end_matches('0').trim_end_matches('.'))
+        write!(f, "{rest}{}Z", fraction.trim_end_matches('0').trim_end_matches('.'))
     }
 }
 
-/// Returns the number of days since 1970, by Howard Hinnant's `days_from_civil`.
-fn days_of(Date { year, month, day }: Date) -> i128 {
-    let year = i128::from(year) - i128::from(month < 3);
-    let month_from_march = (i128::from(month) + 9) % 12;
-    let day_of_year = (153 * month_from_march + 2) / 5 + i128::from(day) - 1;
-    year.div_euclid(400) * ERA_DAYS + days_before(year.rem_euclid(400)) + day_of_year - EPOCH_DAY
+/// Returns the start of a day, in seconds since 1970.
+fn start_of(Date { year, month, day }: Date) -> Option<i128> {
+    let eras = (i128::from(year) - 1970).div_euclid(ERA_YEARS);
+    let year = i128::from(year) - eras * ERA_YEARS;
+    let shifted = humantime::parse_rfc3339(&format!("{year}-{month:02}-{day:02}T00:00:00Z")).ok()?;
+    Some(Time::of(shifted).0 / SECOND_NANOS + eras * ERA_SECONDS)
 }
 
-/// The inverse of [`days_of`]: year, month and day.
-fn date_of(days: i128) -> (i128, i128, i128) {
-    let era = (days + EPOCH_DAY).div_euclid(ERA_DAYS);
-    let day_of_era = (days + EPOCH_DAY).rem_euclid(ERA_DAYS);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - days_before(year_of_era);
-    let month_from_march = (5 * day_of_year + 2) / 153;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    let month = (month_from_march + 2) % 12 + 1;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    (era * 400 + year_of_era + i128::from(month < 3), month, day)
-}
+    /// Index keys are stored, so these numbers must never change.
+    #[test]
+    fn texts_keep_their_nanoseconds() {
+        for (text, nanos) in [
+            ("0000-01-01T00:00:00Z", -62_167_219_200_000_000_000),
+            ("0000-02-29T00:00:00Z", -62_162_121_600_000_000_000),
+            ("1900-03-01T00:00:00Z", -2_203_891_200_000_000_000),
+            ("1969-12-31T23:59:59.999999999Z", -1),
+            ("1970-01-01T00:00:00Z", 0),
+            ("2000-02-29T12:00:00.5Z", 951_825_600_500_000_000),
+            ("2369-12-31T23:59:59Z", 12_622_780_799_000_000_000),
+            ("2370-01-01T00:00:00Z", 12_622_780_800_000_000_000),
+            ("9999-12-31T23:59:59Z", 253_402_300_799_000_000_000),
+        ] {
+            assert_eq!(Time::parse(text).unwrap().0, nanos, "{text}");
+            assert_eq!(Time(nanos).to_string(), text);
+        }
+    }
 
-const fn days_before(year_of_era: i128) -> i128 {
-    year_of_era * 365 + year_of_era / 4 - year_of_era / 100
+    #[test]
+    fn offsets_and_leap_seconds_may_leave_the_year() {
+        for (text, shown) in [
+            ("2016-12-31T23:59:60Z", "2017-01-01T00:00:00Z"),
+            ("0000-01-01T00:00:00+01:00", "-000001-12-31T23:00:00Z"),
+            ("9999-12-31T23:59:59-00:01", "+010000-01-01T00:00:59Z"),
+        ] {
+            assert_eq!(Time::parse(text).unwrap().to_string(), shown);
+        }
+    }
 }

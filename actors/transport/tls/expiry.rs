@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::{DateTime, Decode};
+use x509_cert::time::Validity;
 
 use super::{AcceptorVerifier, TlsFiles, provider};
 
-const DAY_SECONDS: u64 = 86_400;
 /// The end of the year 9999, with which RFC 5280 marks a certificate that never expires.
 const NEVER: u64 = 253_402_300_799;
 
@@ -76,41 +78,15 @@ impl Expiry {
     }
 }
 
-/// Reads the field `notAfter` (RFC 5280, section 4.1), in seconds since 1970. The library does not expose it.
+/// Reads the field `notAfter` (RFC 5280, section 4.1), in seconds since 1970.
+///
+/// Only the validity is decoded. The type `Certificate` rejects some certificates that rustls accepts, such as those with a long
+/// serial number, and these would then expire without a warning.
 fn not_after(certificate: &[u8]) -> Option<u64> {
-    const VERSION: u8 = 0xa0;
-    const UTC_TIME: u8 = 0x17;
-    let mut fields = element(element(certificate)?.1)?.1;
-    // The optional version, the serial number, the algorithm and the issuer precede the validity.
-    for _ in 0..3 + usize::from(fields.first() == Some(&VERSION)) {
-        fields = element(fields)?.2;
-    }
-    let (tag, text, _) = element(element(element(fields)?.1)?.2)?;
-    let text = std::str::from_utf8(text).ok()?;
-    let number = |at: usize, len: usize| text.get(at..at + len)?.parse::<u64>().ok();
-    let (year, at) = match tag {
-        UTC_TIME => (1950 + (number(0, 2)? + 50) % 100, 2),
-        _ => (number(0, 4)?, 4),
-    };
-    let [month, day, hour, minute, second] = [0, 2, 4, 6, 8].map(|offset| number(at + offset, 2));
-    let month = month?;
-    let days: u64 = months().take_while(|(at, _)| *at < (year, month)).map(|(_, days)| days).sum();
-    Some((days + day?.checked_sub(1)?) * DAY_SECONDS + hour? * 3600 + minute? * 60 + second?)
-}
-
-/// Splits off the first DER element. Returns its tag, its contents, and the bytes after it.
-fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let ([tag, first], rest) = bytes.split_first_chunk()?;
-    let (len, rest) = match first {
-        0..=0x7f => (usize::from(*first), rest),
-        0x81..=0x83 => {
-            let (len, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-            (len.iter().fold(0, |len, byte| (len << 8) | usize::from(*byte)), rest)
-        }
-        _ => return None,
-    };
-    let (contents, rest) = rest.split_at_checked(len)?;
-    Some((*tag, contents, rest))
+    let parts = Vec::<AnyRef<'_>>::from_der(certificate).ok()?;
+    let fields: Vec<AnyRef<'_>> = parts.first()?.decode_as().ok()?;
+    let validity: Validity = fields.into_iter().find_map(|field| field.decode_as().ok())?;
+    Some(validity.not_after.to_unix_duration().as_secs())
 }
 
 fn format_time(seconds: u64) -> String {
@@ -119,23 +95,43 @@ fn format_time(seconds: u64) -> String {
 
 /// Returns the date, hour and minute of a Unix time in UTC. `None`: it is after the year 9999.
 pub fn format_minute(seconds: u64) -> Option<String> {
-    let mut day = seconds / DAY_SECONDS;
-    let hour = seconds / 3600 % 24;
-    let minute = seconds / 60 % 60;
-    for ((year, month), days) in months() {
-        if day < days {
-            return Some(format!("{year}-{month:02}-{:02} {hour:02}:{minute:02}", day + 1));
-        }
-        day -= days;
-    }
-    None
+    let time = DateTime::from_unix_duration(Duration::from_secs(seconds)).ok()?;
+    Some(format!(
+        "{}-{:02}-{:02} {:02}:{:02}",
+        time.year(),
+        time.month(),
+        time.day(),
+        time.hour(),
+        time.minutes()
+    ))
 }
 
-/// Each year and month from 1970 to 9999, with its number of days.
-fn months() -> impl Iterator<Item = ((u64, u64), u64)> {
-    (1970..=9999_u64).flat_map(|year| {
-        let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let days = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-        (1..).zip(days).map(move |(month, days)| ((year, month), days))
-    })
+#[cfg(test)]
+mod tests {
+    use x509_cert::der::{Encode, Tag};
+
+    use super::*;
+
+    fn element(tag: Tag, contents: &[u8]) -> Vec<u8> {
+        AnyRef::new(tag, contents).unwrap().to_der().unwrap()
+    }
+
+    #[test]
+    fn both_forms_of_a_time_are_read_whatever_the_serial_number() {
+        for (tag, text, minute) in [
+            (Tag::UtcTime, "280229093059Z", "2028-02-29 09:30"),
+            (Tag::GeneralizedTime, "21000301000000Z", "2100-03-01 00:00"),
+            (Tag::GeneralizedTime, "99991231235959Z", "9999-12-31 23:59"),
+        ] {
+            let times = [element(Tag::UtcTime, b"700101000000Z"), element(tag, text.as_bytes())];
+            let fields = [
+                element(Tag::Integer, &[1; 32]),
+                element(Tag::Sequence, &[]),
+                element(Tag::Sequence, &times.concat()),
+            ];
+            let certificate = element(Tag::Sequence, &element(Tag::Sequence, &fields.concat()));
+            assert_eq!(not_after(&certificate).and_then(format_minute).as_deref(), Some(minute));
+        }
+        assert_eq!(format_minute(NEVER + 1), None);
+    }
 }
