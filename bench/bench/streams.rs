@@ -5,8 +5,9 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
+use tumen::StreamTo;
 use tumen::prelude::*;
-use tumen::streams::{ReplyStream, StreamTo};
+use tumen::streams::ReplyStream;
 use tumen_actors::task;
 
 use super::load::{self, Caller};

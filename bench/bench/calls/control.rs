@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tumen::node::Node;
+use tumen::Node;
 use tumen_actors::task;
 use tumen_actors::transport::{CHUNK_LEN_MAX, Channel, Service, Session, Transport};
 use tumen_core::NodeName;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
-use tumen::error::Error;
+use tumen::Error;
 use tumen_actors::task;
 use tumen_core::partitions::public_error::CallError;
 

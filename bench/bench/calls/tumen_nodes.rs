@@ -6,9 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tumen::error::Result as Outcome;
-use tumen::node::Node;
-use tumen::worker::{Context, Handle, Message, Worker};
+use tumen::worker::Handle;
+use tumen::{Context, Message, Node, Result as Outcome, Worker};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task;
 use tumen_actors::transport::{BulkStream, Channel, Service, Session};
@@ -108,7 +107,7 @@ pub(in crate::bench) async fn run_calling_node(
     Ok(())
 }
 
-async fn start_node(builder: tumen::node::Builder) -> Result<Node, OrderError> {
+async fn start_node(builder: tumen::Builder) -> Result<Node, OrderError> {
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2).env();
     let builder = builder.worker::<EchoWorker>(|w| w.handles::<Echo>().handles::<Discard>());
     Ok(builder.start().await?)

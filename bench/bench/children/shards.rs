@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use tumen::Node;
 use tumen::names::echo::{Echo, Say};
-use tumen::node::Node;
 use tumen::shards::{ShardSet, ShardStatus};
 use tumen_actors::task;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use tokio::sync::mpsc;
-use tumen::node::Node;
+use tumen::Node;
 
 use crate::bench::load::for_each_number;
 use crate::bench::measuring::Percentiles;
@@ -53,7 +53,7 @@ pub(in crate::bench) async fn run_commands(
 }
 
 async fn set_one(node: &Node, number: u64) -> Result<(), OrderError> {
-    node.set_cluster_wide("bench/set", number).await?;
+    node.cluster_config().set("bench/set", number).await?;
     Ok(())
 }
 
@@ -72,8 +72,8 @@ async fn time_sets(node: &Node, count: u64) -> Result<Percentiles, OrderError> {
 async fn time_reads(node: &Node, keys: u64, times: u64, parsed: bool) -> Result<f64, OrderError> {
     let all: Vec<String> = (0..keys).map(|number| format!("bench/switch/{number:04}")).collect();
     for (number, key) in all.iter().enumerate() {
-        if node.config_value(key).is_none() {
-            node.set_cluster_wide(key, number % 2 == 0).await?;
+        if node.cluster_config().value(key).is_none() {
+            node.cluster_config().set(key, number % 2 == 0).await?;
         }
     }
     let mut rounds = Vec::new();
@@ -93,9 +93,9 @@ fn read_round(node: &Node, all: &[String], times: u64, parsed: bool) -> Result<f
         at = (at + 79) % all.len();
         let key = black_box(&*all[at]);
         found += if parsed {
-            u64::from(matches!(node.get_cluster_wide::<bool>(key), Ok(Some(_))))
+            u64::from(matches!(node.cluster_config().get::<bool>(key), Ok(Some(_))))
         } else {
-            u64::from(black_box(node.config_value(key)).is_some())
+            u64::from(black_box(node.cluster_config().value(key)).is_some())
         };
     }
     let took = begun.elapsed().as_nanos() as f64 / times as f64;

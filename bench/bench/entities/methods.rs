@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tumen::{ChildClient, ChildContext, ChildRef, Context, Handle, Message, Node, Receive, Result};
+use tumen::names::{ChildRef, Receive};
+use tumen::worker::Handle;
+use tumen::{ChildClient, ChildContext, Context, Message, Node, Result};
 
 use super::TURN_MS;
 use crate::bench::load::{self, Caller, LoadResult};

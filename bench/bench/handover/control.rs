@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tumen::Partition;
 use tumen::kv::{Put, Value};
-use tumen::node::{Builder, Node};
+use tumen::partitions::Partition;
+use tumen::{Builder, Node};
 use tumen_actors::cluster::pubsub::{Subscription, TopicEvent};
 use tumen_actors::task;
 use tumen_core::cluster::topics::Topic;
@@ -296,7 +296,7 @@ fn primaries_on_newcomer(node: &Node) -> usize {
     let is_on_newcomer = |partition: &Partition| {
         partition.primary_node.as_ref().is_some_and(|node| node.as_str() == "newcomer")
     };
-    node.list_partitions().iter().filter(|partition| is_on_newcomer(partition)).count()
+    node.admin().list_partitions().iter().filter(|partition| is_on_newcomer(partition)).count()
 }
 
 /// Sends a ping and waits for the pong. Returns the time and whether the other node has all its replicas, or `None` after a

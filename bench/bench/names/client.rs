@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tumen::Node;
 use tumen::names::echo::{Echo, Say};
-use tumen::node::Node;
 use tumen_actors::task;
 use tumen_core::cluster::placement::snapshot::GroupPlan;
 use tumen_core::names::{ActorAddress, Name, directory_of};
@@ -107,7 +107,7 @@ impl Client {
     }
 
     async fn start(&self, number: u64) -> Result<(), OrderError> {
-        self.node.start_child::<Echo>(name(number).as_bytes(), String::new()).await?;
+        self.node.spawn_child::<Echo>(name(number).as_bytes(), String::new()).await?;
         Ok(())
     }
 
@@ -220,8 +220,8 @@ impl Client {
 
     /// Returns the node from which the child replies.
     async fn call_child(&self, number: u64) -> Result<String, OrderError> {
-        let child = self.node.singleton::<Echo>(name(number).as_bytes())?;
-        let reply = child.call(&self.node, Say { text: String::new() }).await?;
+        let child = self.node.child::<Echo>(name(number).as_bytes());
+        let reply = child.call(Say { text: String::new() }).await?;
         Ok(reply.node)
     }
 
@@ -231,7 +231,7 @@ impl Client {
         let mover = (self.node.clone(), name(number));
         let moving = task::spawn(async move {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            mover.0.move_child(mover.1.as_bytes()).await
+            mover.0.admin().move_child(mover.1.as_bytes()).await
         });
         let begun = Instant::now();
         let mut longest = Duration::ZERO;

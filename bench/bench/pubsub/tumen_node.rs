@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tumen::node::{Node, Topic, TopicEvent, TopicSubscription};
-use tumen::worker::Message;
+use tumen::topics::TopicSubscription;
+use tumen::{Message, Node, Topic, TopicEvent};
 use tumen_actors::task;
 use tumen_core::cluster::topics::Overflow;
 
@@ -153,8 +153,9 @@ async fn wait_until_connected(node: &Node, is_subscriber: bool) -> Result<(), Or
     node.ready().await?;
     let begun = Instant::now();
     let is_complete = || {
-        let subscribers: u32 = node.topics().iter().flat_map(|it| &it.remote).map(|(_, count)| count).sum();
-        let members: usize = node.groups().iter().map(|group| group.all).sum();
+        let subscribers: u32 =
+            node.admin().topics().iter().flat_map(|it| &it.remote).map(|(_, count)| count).sum();
+        let members: usize = node.admin().groups().iter().map(|group| group.all).sum();
         is_subscriber || (subscribers as usize, members) == (SUBSCRIBERS_ALL, SUBSCRIBERS_ALL)
     };
     while !is_complete() {

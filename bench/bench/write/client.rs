@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tumen::Node;
 use tumen::kv::{Put, Value};
-use tumen::node::Node;
 
 use crate::bench::load::{self, Caller};
 use crate::bench::order_error::OrderError;
