@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::{Receiver, channel};
 use tumen::prelude::*;
 use ureq::Agent;
-use ureq::tls::{PemItem, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, TlsConfig};
 
 use super::response::{self, Ending, Piece};
 use super::turn::Turn;
@@ -97,13 +97,11 @@ fn messages(earlier: &[Turn], question: &str) -> Vec<Value> {
 
 /// With its default features, `ureq` needs none of this.
 fn system_trust() -> Result<TlsConfig> {
-    let path = env::var("SSL_CERT_FILE").unwrap_or_else(|_| "/etc/ssl/certs/ca-certificates.crt".to_owned());
-    let pem =
-        std::fs::read(&path).map_err(|why| Error::failed(format!("{path}: {why}; set SSL_CERT_FILE")))?;
-    let roots = parse_pem(&pem).filter_map(|item| match item {
-        Ok(PemItem::Certificate(root)) => Some(root),
-        _ => None,
-    });
+    let authorities = rustls_native_certs::load_native_certs().certs;
+    if authorities.is_empty() {
+        return Err(Error::failed("the system has no certificate authorities; set SSL_CERT_FILE"));
+    }
+    let roots = authorities.iter().map(|authority| Certificate::from_der(authority).to_owned());
 
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     Ok(TlsConfig::builder().root_certs(roots.into()).unversioned_rustls_crypto_provider(provider).build())

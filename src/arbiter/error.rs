@@ -26,8 +26,8 @@ pub(super) enum UrlError {
     InvalidName,
 
     #[cfg(feature = "postgres")]
-    #[error("is not valid for Postgres: {0}")]
-    RefusedByClient(String),
+    #[error("is not valid for Postgres: {0}; correct or remove that parameter")]
+    RejectedByClient(String),
     #[cfg(feature = "postgres")]
     #[error("has no host; write postgres://USER@HOST/DATABASE")]
     NoHost,
@@ -35,11 +35,11 @@ pub(super) enum UrlError {
     #[error("has both a password and password_file; remove one of them")]
     TwoPasswords,
     #[cfg(feature = "postgres")]
-    #[error("has the unknown parameter {0}; choose from those of libpq, and password_file")]
-    UnknownKeyword(String),
-    #[cfg(feature = "postgres")]
-    #[error("has the parameter {name}, which tumen does not support; {advice}")]
-    Unsupported { name: String, advice: &'static str },
+    #[error(
+        "has an unknown or invalid parameter after the password; correct or remove it. If it is a part of the password, \
+         write & as %26 in a URL, or quote the password"
+    )]
+    AfterPassword,
     #[cfg(feature = "postgres")]
     #[error("has an unsupported or unknown {name}; choose from {}", choices.join(", "))]
     UnknownChoice { name: &'static str, choices: &'static [&'static str] },
@@ -49,9 +49,6 @@ pub(super) enum UrlError {
     #[cfg(feature = "postgres")]
     #[error("has a quote that does not end; in a value write ' as \\'")]
     OpenQuote,
-    #[cfg(feature = "postgres")]
-    #[error("has a zero byte in {0}; remove it")]
-    ZeroByte(String),
     #[cfg(feature = "postgres")]
     #[error("has no authority to verify the server with; add sslrootcert=FILE or sslrootcert=system")]
     NoAuthority,

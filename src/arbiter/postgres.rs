@@ -9,11 +9,13 @@
 //! The server can log those of the message that binds them. Only a superuser can turn that off, so the manual asks for it.
 
 use std::error::Error as _;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join3;
 use parking_lot::Mutex;
+use rustls::CertificateError;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
@@ -28,7 +30,6 @@ use super::url::Location;
 use super::{Answer, Arbiter, CopyStore, Record};
 use crate::address::Address;
 
-mod certificate;
 mod connector;
 mod parameters;
 mod settings;
@@ -76,9 +77,7 @@ impl Location for DatabaseUrl {
 
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
         self.variables.log();
-        for server in &self.servers {
-            self.read_credentials(&server.host)?;
-        }
+        self.read_credentials()?;
         let line = ConnectionSlot::new(self.clone(), window, Purpose::Record, Arc::default());
         Ok(Arc::new(Row { line, key: cluster.to_string() }))
     }
@@ -273,9 +272,18 @@ impl Connection {
 
 /// The client's error names only its kind, and has the reason as its source.
 fn describe(error: &Error) -> String {
-    match (error.as_db_error(), error.source()) {
-        (Some(rejection), _) => rejection.message().to_owned(),
-        (None, Some(source)) => format!("{error}: {source}"),
-        (None, None) => error.to_string(),
+    match (error.as_db_error(), error.source(), certificate_error(error)) {
+        (Some(rejection), ..) => rejection.message().to_owned(),
+        (None, Some(source), Some(reason)) => format!("{error}: {source}; {}", verifier::remedy(reason)),
+        (None, Some(source), None) => format!("{error}: {source}"),
+        (None, None, _) => error.to_string(),
+    }
+}
+
+/// Returns why the server's certificate was rejected, if that is the cause.
+fn certificate_error(error: &Error) -> Option<&CertificateError> {
+    match error.source()?.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(reason) => Some(reason),
+        _ => None,
     }
 }

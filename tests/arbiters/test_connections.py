@@ -10,6 +10,8 @@ from servers import FOLDER, Pod, Postgres, create_certificates, run, wait_for
 
 KEY = "-noenc -newkey rsa:2048"
 AUTHORITY = "basicConstraints=critical,CA:TRUE"
+# The remedy for a certificate whose form rustls rejects
+REISSUE = "basicConstraints=CA:FALSE"
 
 
 def setUpModule():
@@ -17,7 +19,7 @@ def setUpModule():
 
 
 def create_self_signed(name, common_name, extensions=(AUTHORITY,)):
-    """The first recipe in the manual of Postgres: an authority's certificate without alternative names."""
+    """Without extensions this is the first recipe in the manual of Postgres, which makes an authority's certificate."""
     added = " ".join(f"-addext {extension}" for extension in extensions)
     run(f"openssl req -x509 {KEY} -subj /CN={common_name} -keyout {name}.key -out {name}.crt {added}")
 
@@ -45,12 +47,15 @@ class Case(unittest.TestCase):
             server.sql("GRANT CREATE ON SCHEMA public TO PUBLIC")
         return server
 
-    def compare(self, server, string, refusal=None, **variables):
-        """Checks that psql and a pod both connect, or that both fail and the pod logs this `refusal`."""
+    def compare(self, server, string, refusal=None, psql_connects=False, **variables):
+        """Checks that psql and a pod both connect, or that both fail and the pod logs this `refusal`.
+
+        With `psql_connects` only the pod fails, as the manual says.
+        """
         with self.subTest(string, **variables):
             assignments = [f"{name}={value}" for name, value in variables.items()]
             psql = ["env", *assignments, "psql", "--no-password", string, "--command", "SELECT 1"]
-            if refusal:
+            if refusal and not psql_connects:
                 self.assertRaises(OSError, run, *psql)
             else:
                 run(*psql)
@@ -106,14 +111,44 @@ class Strings(Case):
         (home / ".postgresql/root.crt").write_text((FOLDER / "other-ca.crt").read_text())
         self.compare(server, f"{url}?sslmode=require", "UnknownIssuer", HOME=str(home))
 
+    def test_every_mode_with_a_private_authority(self):
+        server = self.start_server("modes", 5440)
+        named = self.URL.replace("localhost", "127.0.0.1")
+        keywords = "host=127.0.0.1 port=5440 dbname=postgres user=shop password='a b@c'"
+        for start, separator in (f"{named}?", "&"), (f"{keywords} ", " "):
+            self.compare(server, f"{start}sslmode=disable", "no encryption")
+            for mode in "allow", "prefer", "require":
+                self.compare(server, f"{start}sslmode={mode}")
+            for mode in "require", "verify-ca", "verify-full":
+                self.compare(server, f"{start}sslmode={mode}{separator}sslrootcert=ca.crt")
+                self.compare(server, f"{start}sslmode={mode}{separator}sslrootcert=other-ca.crt", "set sslrootcert")
+
+        self.compare(server, f"{self.URL}?sslmode=verify-ca&sslrootcert=ca.crt")
+        self.compare(server, f"{self.URL}?sslmode=verify-full&sslrootcert=ca.crt", "not valid for name")
+
     def test_a_self_signed_certificate(self):
-        create_self_signed("own", "localhost")
-        create_self_signed("twin", "localhost")
+        for name in "own", "twin":
+            create_self_signed(name, "localhost", [REISSUE, "subjectAltName=DNS:localhost"])
         server = self.start_server("self-signed", 5440, certificate="own")
         url = f"{self.URL}?sslmode=verify-full&sslrootcert="
         self.compare(server, f"{url}own.crt")
-        self.compare(server, f"{url}twin.crt", "UnknownIssuer")
+        self.compare(server, f"{url}twin.crt", "set sslrootcert")
         self.compare(server, f"{url}own.crt".replace("localhost", "127.0.0.1"), "not valid for name")
+
+    def test_an_authority_as_the_server(self):
+        create_self_signed("plain", "localhost", [])
+        server = self.start_server("as-authority", 5440, certificate="plain")
+        self.compare(server, self.URL)
+        self.compare(server, f"{self.URL}?sslmode=require&channel_binding=require")
+        for mode in "verify-ca", "verify-full":
+            self.compare(server, f"{self.URL}?sslmode={mode}&sslrootcert=plain.crt", REISSUE, psql_connects=True)
+
+    def test_a_host_only_in_the_common_name(self):
+        issue("common", "localhost", "ca", REISSUE)
+        server = self.start_server("common-name", 5440, certificate="common")
+        url = f"{self.URL}?sslrootcert=ca.crt&sslmode="
+        self.compare(server, f"{url}verify-ca")
+        self.compare(server, f"{url}verify-full", "common name doesn't count", psql_connects=True)
 
     def test_certificates_of_version_1(self):
         issue("between", "between", "ca", AUTHORITY)
@@ -122,8 +157,7 @@ class Strings(Case):
         server = self.start_server("version-1", 5440, certificate="old")
         self.compare(server, self.URL)
         self.compare(server, f"{self.URL}?ssl_max_protocol_version=TLSv1.2&channel_binding=require")
-        self.compare(server, f"{self.URL}?sslmode=verify-full&sslrootcert=ca.crt")
-        self.compare(server, f"{self.URL}?sslmode=require&sslrootcert=other-ca.crt", "UnknownIssuer")
+        self.compare(server, f"{self.URL}?sslmode=verify-full&sslrootcert=ca.crt", REISSUE, psql_connects=True)
         self.compare(
             server, "postgres://certified@localhost:5440/postgres?sslcert=old-client.crt&sslkey=old-client.key"
         )
@@ -131,56 +165,21 @@ class Strings(Case):
     def test_certificates_that_an_authority_may_not_issue(self):
         issue("limited", "limited", "ca", AUTHORITY, "nameConstraints=critical,permitted;DNS:example.com")
         issue("outside", "outside", "limited", "subjectAltName=DNS:localhost")
-        issue("by-a-server", "localhost", "server")
+        issue("by-a-server", "localhost", "server", "subjectAltName=DNS:localhost")
         for port, name, refusal in (
             (5440, "outside", "NameConstraintViolation"),
-            (5441, "by-a-server", "InvalidPurpose"),
+            (5441, "by-a-server", "EndEntityUsedAsCa"),
         ):
             server = self.start_server(name, port, certificate=name)
             self.compare(server, f"{self.URL}?port={port}&sslmode=verify-full&sslrootcert=ca.crt", refusal)
 
-    def compare_chain(self, certificate, host, roots, refusal=None):
-        """Compares `verify-full` with each of these files as `sslrootcert`."""
-        server = self.start_server(certificate, 5440, certificate=certificate)
-        url = f"{self.URL}?host={host}&hostaddr=127.0.0.1&sslmode=verify-full"
-        for root in roots:
-            self.compare(server, f"{url}&sslrootcert={root}.crt", refusal)
-        server.kill()
-
-    def test_the_constraints_of_a_root_above_a_trusted_intermediate(self):
-        create_self_signed("narrow", "narrow", [AUTHORITY, "nameConstraints=critical,permitted;DNS:in.test"])
-        issue("narrow-between", "between", "narrow", AUTHORITY)
-        for host, refusal in ("db.in.test", None), ("db.out.test", "NameConstraintViolation"):
-            issue(host, "db", "narrow-between", f"subjectAltName=DNS:{host}")
-            self.compare_chain(host, host, ["narrow", "narrow-between"], refusal)
-
-    def test_the_new_key_of_an_authority(self):
-        last = f"{AUTHORITY},pathlen:0"
-        create_self_signed("top", "top", [last])
-        issue("middle", "middle", "ca", last)
-        for name, root in ("top", "top"), ("middle", "ca"):
-            issue(f"{name}-new", name, name, last)
-            issue(f"{name}-db", "db", f"{name}-new", "subjectAltName=DNS:db.test")
-            self.compare_chain(f"{name}-db", "db.test", [root, f"{name}-new"])
-
-        issue("further", "further", "top-new", AUTHORITY)
-        issue("too-deep", "db", "further", "subjectAltName=DNS:db.test")
-        self.compare_chain("too-deep", "db.test", ["top", "further"], "InvalidPurpose")
-
-    def test_names_that_end_in_a_dot(self):
-        issue("dotted", "db", "ca", "subjectAltName=DNS:db.test.,DNS:*.all.test.,DNS:plain.test")
+    def test_a_name_that_ends_in_a_dot(self):
+        issue("dotted", "db", "ca", "subjectAltName=DNS:db.test.,DNS:plain.test")
         server = self.start_server("dotted", 5440, certificate="dotted")
-        url = f"{self.URL}?hostaddr=127.0.0.1&sslmode=verify-full&sslrootcert=ca.crt&host="
-        for host in "db.test.", "db.all.test.", "plain.test":
-            self.compare(server, url + host)
-        self.compare(server, f"{url}db.test", "not valid for name")
-
-    def test_forms_that_webpki_refuses(self):
-        issue("policy", "policy", "ca", AUTHORITY, "certificatePolicies=critical,1.2.3.4")
-        issue("long", "long", "ca", f"{AUTHORITY},pathlen:1000")
-        for issuer, *extensions in ["policy"], ["long"], ["ca", AUTHORITY]:
-            issue(f"by-{issuer}", "db", issuer, "subjectAltName=DNS:db.test", *extensions)
-            self.compare_chain(f"by-{issuer}", "db.test", ["ca"])
+        url = f"{self.URL}?hostaddr=127.0.0.1&sslrootcert=ca.crt"
+        self.compare(server, f"{url}&sslmode=verify-full&host=plain.test")
+        self.compare(server, f"{url}&sslmode=verify-full&host=db.test.", "use sslmode=verify-ca", psql_connects=True)
+        self.compare(server, f"{url}&sslmode=verify-ca&host=db.test.")
 
     def test_variables(self):
         server = self.start_server("variables", 5440)

@@ -1,11 +1,31 @@
 //! The events that nodes report on `GET /events`.
 
 use std::io::{BufRead, BufReader};
+use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value as Json;
+use sse_core::{SseDecoder, SseEvent};
 
 use super::{Cluster, PATIENCE, wait_until};
+
+/// Returns the id and the data of the next server-sent event. The id is empty if this event has none.
+/// `None`: the stream has ended or failed.
+pub fn read_event(reader: &mut impl BufRead) -> Option<(String, Json)> {
+    let mut decoder = SseDecoder::with_limit(NonZeroUsize::MAX);
+    loop {
+        let mut bytes = reader.fill_buf().ok().filter(|bytes| !bytes.is_empty())?;
+        let len = bytes.len();
+        let event = decoder.next(&mut bytes);
+        let used = len - bytes.len();
+        reader.consume(used);
+
+        if let Some(SseEvent::Message(message)) = event.transpose().unwrap() {
+            let id = message.last_event_id.as_deref().unwrap_or_default().to_owned();
+            return Some((id, serde_json::from_str(&message.data).unwrap()));
+        }
+    }
+}
 
 /// The events of one run of one node, from the first one.
 #[derive(Clone)]
@@ -24,16 +44,9 @@ impl Stream {
         });
         std::thread::spawn(move || {
             let body = opened.into_body().into_with_config().limit(u64::MAX).reader();
-            let mut id = String::new();
-            let mut data = Json::Null;
-            for line in BufReader::new(body).lines().map_while(Result::ok) {
-                if let Some(text) = line.strip_prefix("id:") {
-                    text.trim().clone_into(&mut id);
-                } else if let Some(text) = line.strip_prefix("data:") {
-                    data = serde_json::from_str(text.trim()).unwrap();
-                } else if line.is_empty() && data != Json::Null {
-                    into.lock().unwrap().push((std::mem::take(&mut id), data.take()));
-                }
+            let mut reader = BufReader::new(body);
+            while let Some(event) = read_event(&mut reader) {
+                into.lock().unwrap().push(event);
             }
         });
         Self { events }

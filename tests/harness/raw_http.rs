@@ -87,18 +87,8 @@ pub fn listen(to: SocketAddr) -> BufReader<TcpStream> {
     reader
 }
 
-/// Returns the id and the data of the next event.
+/// Returns the id and the data of the next event that has an id. The decoder skips the lengths of chunks as unknown fields.
 pub fn next_event(reader: &mut impl BufRead) -> (String, Value) {
-    let mut id = None;
-    let mut data = None;
-    while id.is_none() || data.is_none() {
-        let mut line = String::new();
-        assert_ne!(reader.read_line(&mut line).unwrap(), 0, "the stream ended");
-        match line.trim_end().split_once(": ") {
-            Some(("id", value)) => id = Some(value.to_owned()),
-            Some(("data", value)) => data = Some(serde_json::from_str(value).unwrap()),
-            _ => {}
-        }
-    }
-    (id.unwrap(), data.unwrap())
+    let mut events = std::iter::from_fn(|| crate::events::read_event(reader));
+    events.find(|(id, _)| !id.is_empty()).expect("the stream ended or timed out")
 }

@@ -9,13 +9,12 @@
 //! one is reached even if that takes longer than the node waits for one call.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::error::Error as _;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use rustls::CertificateError;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
@@ -26,7 +25,7 @@ use tumen_actors::{clock, task};
 
 use super::settings::{DatabaseUrl, Server};
 use super::tls::{Authorities, Mode};
-use super::{Connection, describe};
+use super::{Connection, certificate_error, describe};
 
 pub(super) struct Connector {
     url: Arc<DatabaseUrl>,
@@ -167,9 +166,7 @@ async fn advance(url: Arc<DatabaseUrl>, target: Target) -> Result<Progress, Stri
     }
 
     let files = Arc::clone(&url);
-    let host = server.host.clone();
-    let reading =
-        task::spawn_blocking_io(move || files.read_credentials(&host).map_err(|err| err.to_string()));
+    let reading = task::spawn_blocking_io(move || files.read_credentials().map_err(|err| err.to_string()));
     let (mut config, tls) = reading.await.map_err(|err| err.to_string())??;
     config.host(&server.host).port(server.port);
     if let Some(address) = target.address {
@@ -216,9 +213,10 @@ async fn negotiate(
     };
 
     let has_no_rule = rejection.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
-    // libpq gives up TLS after any failed handshake, but some fail only with rustls. So only a default file of authorities,
-    // which may be meant for another server, is a reason to send in the clear.
-    let may_give_up_tls = is_tls_failure(&rejection) && matches!(authorities, Authorities::Default(_));
+    // libpq gives up TLS after any failed handshake, but some fail only with rustls. So the only reason to send in the clear
+    // is a default file of authorities that is meant for another server.
+    let may_give_up_tls = matches!(authorities, Authorities::Default(_))
+        && certificate_error(&rejection) == Some(&CertificateError::UnknownIssuer);
     let second = match mode {
         Mode::Allow if rejection.as_db_error().is_some() => SslMode::Require,
         Mode::Prefer if has_no_rule || may_give_up_tls => SslMode::Disable,
@@ -231,9 +229,4 @@ async fn negotiate(
 async fn log_in(config: &Config, tls: &MakeRustlsConnect) -> Result<Connection, Error> {
     let (client, driver) = config.connect(tls.clone()).await?;
     Ok(Connection { client, _driver: AbortOnDropHandle::new(task::spawn(driver)) })
-}
-
-fn is_tls_failure(error: &Error) -> bool {
-    let cause = error.source().and_then(|source| source.downcast_ref::<io::Error>()?.get_ref());
-    cause.is_some_and(|cause| cause.is::<rustls::Error>())
 }

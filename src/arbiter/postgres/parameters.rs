@@ -1,41 +1,50 @@
-//! The syntax of libpq's connection strings: a URL, or `keyword=value` pairs. Both yield the same parameters.
+//! Splits a connection string, so that tumen can take its own parameters and `tokio_postgres::Config` parses the rest.
+//!
+//! `Config` can't be given the whole string, because it rejects the TLS parameters. It would also add `?host=` to the hosts of
+//! a URL, where libpq replaces them, and so lead a node to another database.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use tokio_postgres::Config;
 
+use super::describe;
 use crate::arbiter::error::UrlError;
 use crate::arbiter::url::starts_with_keyword;
 
-/// The values by their keywords. They are bytes, because a password need not be UTF-8.
 #[derive(Default)]
-pub(super) struct Parameters(BTreeMap<String, Vec<u8>>);
+pub(super) struct Parameters {
+    /// `HOST:PORT,…` of a URL.
+    servers: String,
+    /// The URL without its servers and its query: `USER:PASSWORD@/DATABASE`.
+    login: String,
+    /// In the order of the string.
+    pairs: Vec<Pair>,
+}
+
+struct Pair {
+    name: String,
+    value: String,
+    /// The name may then be a part of the password, so no error shows it.
+    follows_password: bool,
+}
 
 impl Parameters {
-    /// Parses `USER:PASSWORD@HOST:PORT,…/DATABASE` and `NAME=VALUE&…`. The query overrides the base.
+    /// Splits `USER:PASSWORD@HOST:PORT,…/DATABASE` and `NAME=VALUE&…`.
     pub(super) fn from_url(base: &str, query: &str) -> Result<Self, UrlError> {
-        let (login, place) = base.split_once('@').unwrap_or(("", base));
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let (user, place) = base.split_at(base.find('@').map_or(0, |at| at + 1));
         let (servers, database) = place.split_once('/').unwrap_or((place, ""));
-        let mut hosts = Vec::new();
-        let mut ports = Vec::new();
-        for server in servers.split(',') {
-            let (host, port) = split_server(server)?;
-            hosts.push(host);
-            ports.push(port);
-        }
+        let login = format!("{user}/{database}");
 
-        let mut parameters = Self::default();
-        parameters.set("user", decode(user))?;
-        parameters.set("password", decode(password))?;
-        parameters.set("host", decode(&hosts.join(",")))?;
-        parameters.set("port", decode(&ports.join(",")))?;
-        parameters.set("dbname", decode(database))?;
-        parameters.add_query(query)?;
+        let mut parameters = Self { servers: servers.to_owned(), login, pairs: Vec::new() };
+        for pair in query.split_terminator('&') {
+            let (name, value) = pair.split_once('=').ok_or(UrlError::NoValue)?;
+            parameters.push(&decode(name)?, &decode(value)?);
+        }
         Ok(parameters)
     }
 
-    /// Parses `host=db password='a b'`.
+    /// Splits `host=db password='a b'`.
     pub(super) fn from_keywords(text: &str) -> Result<Self, UrlError> {
         let mut parameters = Self::default();
         let mut rest = text.trim_ascii_start();
@@ -50,7 +59,9 @@ impl Parameters {
             }
 
             let (value, after_value) = split_value(start)?;
-            parameters.set(name, value.into_bytes())?;
+            // Only in a URL do several `host` parameters form a list.
+            parameters.take(name);
+            parameters.push(name, &value);
             rest = after_value.trim_ascii_start();
         }
         Ok(parameters)
@@ -58,21 +69,16 @@ impl Parameters {
 
     /// Adds a parameter, unless the string has it, even with an empty value. Returns whether it was added.
     pub(super) fn set_default(&mut self, name: &str, value: String) -> bool {
-        let is_missing = !self.0.contains_key(name);
+        let is_missing = self.pairs.iter().all(|pair| pair.name != name);
         if is_missing {
-            self.0.insert(name.to_owned(), value.into_bytes());
+            self.pairs.push(Pair { name: name.to_owned(), value, follows_password: false });
         }
         is_missing
     }
 
-    /// Removes a parameter. An empty value selects the default, as a missing one does.
-    pub(super) fn take_bytes(&mut self, name: &str) -> Option<Vec<u8>> {
-        self.0.remove(name).filter(|value| !value.is_empty())
-    }
-
-    /// Does the same for a text.
+    /// Removes a parameter, and returns its last value. An empty value selects the default, as a missing one does.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
-        self.take_bytes(name).map(|value| String::from_utf8_lossy(&value).into_owned())
+        self.take_all(name).pop().filter(|value| !value.is_empty())
     }
 
     /// Removes a parameter that has one of a few values. An empty value is rejected, because the default may be weaker.
@@ -81,76 +87,70 @@ impl Parameters {
         name: &'static str,
         choices: &'static [&'static str],
     ) -> Result<Option<&'static str>, UrlError> {
-        let Some(value) = self.0.remove(name) else { return Ok(None) };
-        match choices.iter().find(|choice| choice.as_bytes() == value) {
+        let Some(value) = self.take_all(name).pop() else { return Ok(None) };
+        match choices.iter().find(|choice| **choice == value) {
             Some(choice) => Ok(Some(choice)),
             None => Err(UrlError::UnknownChoice { name, choices }),
         }
     }
 
-    /// Returns the parameters that nobody has taken.
-    pub(super) fn into_rest(self) -> BTreeMap<String, Vec<u8>> {
-        self.0
-    }
-
-    fn add_query(&mut self, query: &str) -> Result<(), UrlError> {
-        let mut pairs = Vec::new();
-        for pair in query.split_terminator('&') {
-            let (name, value) = pair.split_once('=').ok_or(UrlError::NoValue)?;
-            pairs.push((percent_decode_str(name).decode_utf8_lossy(), value));
-        }
-        for (name, value) in &pairs {
-            self.set(name, decode(value))?;
-        }
-
-        // `host=a&host=b` is a list to tokio-postgres. libpq keeps only the last, which would end a failover silently.
-        let all = |wanted: &str| -> Vec<&str> {
-            pairs.iter().filter(|(name, _)| name == wanted).map(|(_, value)| *value).collect()
-        };
-        if all("host").len() > 1 {
-            for name in ["host", "hostaddr", "port"] {
-                let values = all(name);
-                if !values.is_empty() {
-                    self.set(name, decode(&values.join(",")))?;
-                }
+    /// Removes `host`, `hostaddr` and `port`. Returns the servers of the URL itself, and then those of these parameters.
+    pub(super) fn take_servers(&mut self) -> Result<(Config, Config), UrlError> {
+        let mut query = String::from("?");
+        for name in ["host", "hostaddr", "port"] {
+            for list in self.take_all(name) {
+                query.extend(list.split(',').map(|item| encode(name, item)));
             }
         }
-        Ok(())
+        Ok((parse(&self.servers)?, parse(&query)?))
     }
 
-    /// The last value counts, also among the spellings of one parameter.
-    fn set(&mut self, name: &str, value: Vec<u8>) -> Result<(), UrlError> {
-        if value.contains(&0) {
-            return Err(UrlError::ZeroByte(name.to_owned()));
-        }
-
-        let (name, value) = match (name, value.as_slice()) {
-            ("ssl", b"true") | ("requiressl", b"1") => ("sslmode", b"require".to_vec()),
-            ("requiressl", b"0") => ("sslmode", b"prefer".to_vec()),
-            ("ssl", _) => return Err(UrlError::UnknownChoice { name: "ssl", choices: &["true"] }),
-            ("requiressl", _) => {
-                return Err(UrlError::UnknownChoice { name: "requiressl", choices: &["0", "1"] });
+    /// Parses all that nobody has taken.
+    pub(super) fn into_config(self) -> Result<Config, UrlError> {
+        let mut url = format!("{}?", self.login);
+        for Pair { name, value, follows_password } in self.pairs {
+            let pair = encode(&name, &value);
+            if follows_password && parse(&format!("?{pair}")).is_err() {
+                return Err(UrlError::AfterPassword);
             }
-            _ => (name, value),
+            url.push_str(&pair);
+        }
+        parse(&url)
+    }
+
+    fn take_all(&mut self, name: &str) -> Vec<String> {
+        self.pairs.extract_if(.., |pair| pair.name == name).map(|pair| pair.value).collect()
+    }
+
+    fn push(&mut self, name: &str, value: &str) {
+        let (name, value) = match (name, value) {
+            ("ssl", "true") | ("requiressl", "1") => ("sslmode", "require"),
+            // To libpq this is the system's default, but the client would pass it to the system.
+            ("keepalives_count", "0") => return,
+            ("keepalives_count", count) => ("keepalives_retries", count),
+            other => other,
         };
-        self.0.insert(name.to_owned(), value);
-        Ok(())
+        let follows_password = self.pairs.last().is_some_and(|pair| pair.name == "password");
+        self.pairs.push(Pair { name: name.to_owned(), value: value.to_owned(), follows_password });
     }
 }
 
-fn decode(text: &str) -> Vec<u8> {
-    percent_decode_str(text).collect()
+/// Parses a URL after its scheme. The client's errors name a parameter, but never its value.
+fn parse(url: &str) -> Result<Config, UrlError> {
+    format!("postgres://{url}").parse().map_err(|err| UrlError::RejectedByClient(describe(&err)))
 }
 
-/// Splits `HOST:PORT` or `[ADDRESS]:PORT`. Each part may be missing.
-fn split_server(server: &str) -> Result<(&str, &str), UrlError> {
-    let Some(bracketed) = server.strip_prefix('[') else {
-        return Ok(server.split_once(':').unwrap_or((server, "")));
-    };
-    bracketed
-        .split_once("]:")
-        .or_else(|| Some((bracketed.strip_suffix(']')?, "")))
-        .ok_or(UrlError::Invalid { name: "host", advice: "write an IPv6 address as [ADDRESS]:PORT" })
+fn encode(name: &str, value: &str) -> String {
+    format!(
+        "{}={}&",
+        utf8_percent_encode(name, NON_ALPHANUMERIC),
+        utf8_percent_encode(value, NON_ALPHANUMERIC)
+    )
+}
+
+fn decode(text: &str) -> Result<Cow<'_, str>, UrlError> {
+    let advice = "it must be UTF-8, with % written as %25";
+    percent_decode_str(text).decode_utf8().map_err(|_| UrlError::Invalid { name: "parameter", advice })
 }
 
 /// Returns the value at the start of a text, without its quotes and backslashes, and the rest of the text.

@@ -4,25 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, ClientConfig, InconsistentKeys};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 use tumen_actors::transport::tls::{provider, read_certificates, read_key};
 
-use super::certificate::Certificate;
 use super::parameters::Parameters;
-use super::verifier::Verifier;
+use super::verifier::{Verifier, public_key};
 use crate::arbiter::error::{OpenError, UrlError};
-
-/// Where systems keep their authorities: Debian and Alpine, Red Hat, SUSE, macOS.
-const SYSTEM_FILES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-const SYSTEM_DIRECTORY: &str = "/etc/ssl/certs";
 
 /// `sslmode`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +80,8 @@ impl Settings {
             allows_tls12,
             allows_tls13,
         };
+        // rustls never compresses.
+        parameters.choose("sslcompression", &["0", "1"])?;
         // Without TLS the files need not exist.
         if mode == Mode::Disable {
             settings.authorities = Authorities::None;
@@ -99,12 +90,11 @@ impl Settings {
         Ok(settings)
     }
 
-    pub(super) fn read(&self, host: &str) -> Result<ClientConfig, OpenError> {
+    pub(super) fn read(&self) -> Result<ClientConfig, OpenError> {
         let provider = provider();
         let verifier = Verifier {
             roots: self.read_roots()?,
             checks_name: self.mode == Mode::VerifyFull,
-            host: host.to_owned(),
             algorithms: provider.signature_verification_algorithms,
         };
         let mut versions = Vec::new();
@@ -129,15 +119,23 @@ impl Settings {
         Ok(config)
     }
 
-    fn read_roots(&self) -> Result<Option<Vec<CertificateDer<'static>>>, OpenError> {
-        match &self.authorities {
-            Authorities::None => Ok(None),
-            Authorities::System => read_system_roots().map(Some),
+    fn read_roots(&self) -> Result<Option<RootCertStore>, OpenError> {
+        let certificates = match &self.authorities {
+            Authorities::None => return Ok(None),
+            Authorities::System => rustls_native_certs::load_native_certs().certs,
             Authorities::Named(path) | Authorities::Default(path) => match &self.revocations {
-                Some(list) if list.exists() => Err(OpenError::RevocationList(list.clone())),
-                _ => Ok(Some(read_certificates(path)?)),
+                Some(list) if list.exists() => return Err(OpenError::RevocationList(list.clone())),
+                _ => read_certificates(path)?,
             },
+        };
+        // A file without certificates has already been rejected.
+        if certificates.is_empty() {
+            return Err(OpenError::NoSystemAuthorities);
         }
+
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates);
+        Ok(Some(roots))
     }
 }
 
@@ -188,35 +186,9 @@ fn read_identity(
     let chain = read_certificates(certificate)?;
     let signer = provider.key_provider.load_private_key(read_key(key)?).map_err(wrong_key)?;
 
-    let own = chain.first().and_then(|der| Certificate::parse(der));
-    let own = own.ok_or_else(|| wrong_key(CertificateError::BadEncoding.into()))?;
-    if signer.public_key().is_some_and(|public| public.as_ref() != own.key_info) {
+    let own = public_key(&chain[0]).map_err(wrong_key)?;
+    if signer.public_key().is_some_and(|public| public != own) {
         return Err(wrong_key(InconsistentKeys::KeyMismatch.into()));
     }
     Ok(CertifiedKey::new(chain, signer))
-}
-
-/// Reads one file and a list of directories, as OpenSSL does.
-fn read_system_roots() -> Result<Vec<CertificateDer<'static>>, OpenError> {
-    let file = match std::env::var_os("SSL_CERT_FILE") {
-        Some(path) => Some(PathBuf::from(path)),
-        None => SYSTEM_FILES.iter().map(PathBuf::from).find(|path| path.exists()),
-    };
-    let mut paths = Vec::from_iter(file);
-
-    let directories = std::env::var_os("SSL_CERT_DIR").unwrap_or_else(|| SYSTEM_DIRECTORY.into());
-    for directory in std::env::split_paths(&directories) {
-        let Ok(entries) = directory.read_dir() else { continue };
-        // OpenSSL trusts only the names that `openssl rehash` gives, such as `5ad8a5d6.0`.
-        let is_hashed = |path: &PathBuf| {
-            path.extension().and_then(|it| it.to_str()).is_some_and(|it| it.parse::<u8>().is_ok())
-        };
-        paths.extend(entries.flatten().map(|entry| entry.path()).filter(is_hashed));
-    }
-
-    let roots: Vec<_> = paths.iter().flat_map(|path| read_certificates(path).unwrap_or_default()).collect();
-    if roots.is_empty() {
-        return Err(OpenError::NoSystemAuthorities);
-    }
-    Ok(roots)
 }

@@ -107,8 +107,8 @@ async fn connect_timeout_limits_the_whole_attempt() {
 #[tokio::test]
 async fn each_mode_takes_its_way() {
     let folder = tempfile::tempdir().unwrap();
-    let own = Subject::new("db", 1);
-    let other = Subject::new("db", 2);
+    let own = Subject::new("db", 1).named("db");
+    let other = Subject::new("other", 2).authority();
     write_pem(&folder.path().join("own"), "CERTIFICATE", &own.by(&own));
     write_pem(&folder.path().join("other"), "CERTIFICATE", &other.by(&other));
     let mock =
@@ -147,6 +147,30 @@ async fn each_mode_takes_its_way() {
 }
 
 #[tokio::test]
+async fn a_certificate_that_rustls_cannot_verify_passes_only_where_nothing_is_verified() {
+    let home = tempfile::tempdir().unwrap();
+    std::fs::create_dir(home.path().join(".postgresql")).unwrap();
+
+    for own in [Subject::new("db", 1), Subject::new("db", 1).authority()] {
+        write_pem(&home.path().join(".postgresql/root.crt"), "CERTIFICATE", &own.by(&own));
+        let identity = CertifiedKey::new(vec![own.by(&own)], own.key());
+        let mock = Mock::start("db", Behaviour::Primary, Some(identity)).await;
+
+        for (home, query, expected) in [
+            (None, "", "db TLSv1_3"),
+            (None, "sslmode=require&ssl_max_protocol_version=TLSv1.2", "db TLSv1_2"),
+            (Some(home.path()), "sslmode=verify-ca", "CA:FALSE"),
+            // The file is meant for this server, so nothing is sent in the clear.
+            (Some(home.path()), "sslmode=prefer", "CA:FALSE"),
+        ] {
+            let url = parse(&format!("//shop@127.0.0.1:{}?{query}", mock.port), home).unwrap();
+            let response = read(&*url.open(&ClusterName::new("shop").unwrap(), LONG_WINDOW).unwrap()).await;
+            assert!(response.contains(expected), "{query}: {response}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_server_must_have_the_key_of_its_certificate() {
     let own = Subject::new("db", 1);
     let copied = CertifiedKey::new(vec![own.by(&own)], Subject::new("db", 2).key());
@@ -169,7 +193,7 @@ fn a_client_certificate_of_version_1_needs_its_own_key() {
     let url = parse(&format!("//db?sslcert={0}/crt&sslkey={0}/key", folder.path().display()), None).unwrap();
 
     write_pem(&folder.path().join("key"), "PRIVATE KEY", &own.key_der());
-    assert!(url.read_credentials("db").is_ok());
+    assert!(url.read_credentials().is_ok());
     write_pem(&folder.path().join("key"), "PRIVATE KEY", &Subject::new("shop", 2).key_der());
-    assert!(matches!(url.read_credentials("db"), Err(OpenError::WrongKey { .. })));
+    assert!(matches!(url.read_credentials(), Err(OpenError::WrongKey { .. })));
 }

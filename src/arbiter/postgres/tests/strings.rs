@@ -48,15 +48,14 @@ fn each_form_names_its_servers() {
 #[test]
 fn values_reach_the_client() {
     let config =
-        accept("//a%40b:100%:%FF@db?options=-c%20a%3Db&keepalives_count=3&fallback_application_name=app")
-            .config;
+        accept("//a%40b:100%:%FF@db?options=-c%20a%3Db&keepalives_count=3&application_name=app").config;
     assert_eq!(config.get_user(), Some("a@b"));
     assert_eq!(config.get_password(), Some(&b"100%:\xFF"[..]));
     assert_eq!(config.get_options(), Some("-c a=b"));
     assert_eq!(config.get_keepalives_retries(), Some(3));
     assert_eq!(config.get_application_name(), Some("app"));
 
-    let config = accept("//@db?keepalives_count=0").config;
+    let config = accept("//db?keepalives_count=0").config;
     assert_eq!(config.get_user(), None);
     assert_eq!(config.get_keepalives_retries(), None);
     assert_eq!(config.get_application_name(), Some("tumen"));
@@ -64,27 +63,26 @@ fn values_reach_the_client() {
 
 #[test]
 fn each_other_parameter_is_accepted_or_rejected_by_its_name() {
-    let accepted = "application_name=a channel_binding=require client_encoding=auto connect_timeout=0 gssdelegation=0 \
-        gssencmode=prefer gsslib=gssapi keepalives=0 keepalives_idle=1 keepalives_interval=1 keepalives_retries=1 \
-        krbsrvname=a load_balance_hosts=random max_protocol_version=latest min_protocol_version=3.0 replication=off \
-        ssl_max_protocol_version=TLSv1.2 ssl_min_protocol_version=TLSv1 sslcertmode=disable sslcompression=0 sslcrl= \
+    let accepted = "application_name=a channel_binding=require client_encoding=auto connect_timeout=0 gssencmode=prefer \
+        keepalives=0 keepalives_idle=1 keepalives_interval=1 keepalives_retries=1 load_balance_hosts=random \
+        ssl_max_protocol_version=TLSv1.2 ssl_min_protocol_version=TLSv1 sslcertmode=disable sslcompression=0 \
         sslnegotiation=postgres sslsni=0 target_session_attrs=primary target_session_attrs=read-only tcp_user_timeout=1";
     for pair in accepted.split(' ') {
         accept(&format!("//db?{pair}"));
     }
 
-    let refused = "channel_binding=a colour=red connect_timeout=a dbname=%00 gssencmode=require host=@abstract host= \
-        hostaddr=db hostaddr=::1,::1 keepalives_count=a min_protocol_version=3.2 oauth_client_id=a oauth_client_secret=a \
-        oauth_issuer=a oauth_scope=a passfile=a port=0 port=65536 port=1,2 replication=database require_auth=md5 \
-        requirepeer=a requiressl=a scram_client_key=a scram_server_key=a service=a ssl=false \
-        ssl_max_protocol_version=TLSv1.1 sslcert=a sslcertmode=require sslcrl=a sslcrldir=a sslkeylogfile=a sslmode= \
-        sslnegotiation=direct sslpassword=a target_session_attrs=standby target_session_attrs=prefer-standby";
-    for pair in refused.split(' ') {
+    let rejected = "channel_binding=a channel_binding= colour=red connect_timeout=a fallback_application_name=a \
+        gssencmode=require host= hostaddr=db hostaddr=::1,::1 krbsrvname=a min_protocol_version=3.2 oauth_client_secret=a \
+        passfile=a port=65536 port=1,2 replication=database require_auth=md5 requirepeer=a requiressl=a scram_client_key=a \
+        service=a ssl=false ssl_max_protocol_version=TLSv1.1 sslcert=a sslcertmode=require sslcrl=a sslcrldir=a \
+        sslkeylogfile=a sslmode= sslnegotiation=direct sslpassword=a target_session_attrs=standby \
+        target_session_attrs=prefer-standby";
+    for pair in rejected.split(' ') {
         let (name, _) = pair.split_once('=').unwrap();
         let reason = parse(&format!("//db?{pair}"), None).err().expect(pair).to_string();
         assert!(reason.contains(name), "{pair}: {reason}");
     }
-    assert!(matches!(parse("service=shop", None), Err(UrlError::Unsupported { .. })));
+    assert!(matches!(parse("service=shop", None), Err(UrlError::RejectedByClient(_))));
     assert!(matches!(parse("host='db", None), Err(UrlError::OpenQuote)));
 }
 
@@ -116,8 +114,8 @@ fn the_files_in_the_home_are_not_passed_over() {
 
     let url = parse("//db?sslmode=require", Some(home.path())).unwrap();
     assert_eq!(url.tls.authorities, Authorities::Default(root));
-    assert!(matches!(url.read_credentials("db"), Err(OpenError::RevocationList(_))));
-    assert!(parse("//db?sslmode=disable", Some(home.path())).unwrap().read_credentials("db").is_ok());
+    assert!(matches!(url.read_credentials(), Err(OpenError::RevocationList(_))));
+    assert!(parse("//db?sslmode=disable", Some(home.path())).unwrap().read_credentials().is_ok());
 }
 
 fn with_variables(query: &str, variables: &str) -> Result<DatabaseUrl, UrlError> {
