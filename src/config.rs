@@ -59,7 +59,7 @@ pub(crate) use data_location::{Program, path_in_variable};
 pub use layer::{Layer, Source};
 pub(crate) use rules::cluster_value;
 #[doc(hidden)]
-pub use secret_file::tokens_to_try;
+pub use secret_file::read_secret_file;
 pub use setting::Setting;
 pub use size::Size;
 pub use tumen_actors::transport::tls::TlsMode;
@@ -132,9 +132,8 @@ settings_table! {
         maybe bootstrap_expect: u32 [in "1" to "1000"];
         /// Number of nodes that must be present before the partitions are first assigned.
         plain min_nodes: u32 = "1" [in "1" to "1000"];
-        /// Data format that a new cluster starts with. With format 2, nodes that run tumen 0.1.1 can join until you run
-        /// `tumen cluster upgrade`. This setting has no effect on an existing cluster.
-        plain initial_format: u32 = "3" [in "2" to "3"];
+        /// Has no effect, because a new cluster always starts with data format 3. Any other value is rejected.
+        plain initial_format: u32 = "3" [in "3" to "3"];
     }
     "Settings of the whole cluster" {
         /// Number of partitions, which cannot change after the cluster is bootstrapped. With fewer than four partitions
@@ -270,8 +269,8 @@ settings_table! {
         maybe cookie: Secret;
         /// File that contains the cookie, as an alternative to `cookie`. To rotate the cookie, write several cookies
         /// into the file, one per line. The node presents the first cookie and accepts all of them. SIGHUP or
-        /// `tumen reload` reloads the file. In every secret file, a line that starts with `#` is a comment, so put
-        /// quotes around a secret that starts with this character.
+        /// `tumen reload` reloads the file. In every secret file, a line that starts with `#` is a comment, and any
+        /// other line with a space is rejected.
         maybe cookie_file: PathBuf;
         /// Token that HTTP requests must present (`Authorization: Bearer …`), except for `GET /health` and `GET /ready`.
         /// Without it the node serves HTTP only to its own machine.
@@ -323,7 +322,7 @@ settings_table! {
         /// node runs. The default leaves out most logs of openraft and ractor, because the node logs the consequences
         /// itself.
         plain log_filter: String = "info,openraft=off,ractor=error,ractor_cluster=error,tumen::audit=info" [also "RUST_LOG"];
-    };
+    }
     "Upgrades" {
         /// When the cluster raises its version, after which you can't go back to the previous version of tumen. `auto`
         /// means as soon as all members run this version. `manual` means when you run `tumen cluster upgrade`, and
@@ -364,7 +363,7 @@ settings_table! {
     "Role" {
         /// Joins the cluster only to make calls, for example from a web server. A caller node stores no data, doesn't
         /// vote and runs no children, and no partition moves when it joins or leaves. It can call workers, entities and
-        /// children without registering them. It needs `join` or `known_nodes`, and tumen 0.1.6 or later on all nodes.
+        /// children without registering them. It needs `join` or `known_nodes`.
         plain caller: bool = "false";
         /// Words that describe the node, such as `gpu`. A child can require or prefer them. A node has up to 16 labels, each of
         /// up to 32 letters, digits and `._-@:`.
@@ -558,13 +557,12 @@ impl Config {
         }
     }
 
-    /// Checks that a caller can find a cluster, since it never founds one.
+    /// Checks that a caller can find a cluster, since it never bootstraps one.
     pub(crate) fn check_seeds(&self, has_other_seeds: bool) -> Result<(), ConfigErrors> {
         if !self.caller || has_other_seeds || !self.join.is_empty() || !self.known_nodes.is_empty() {
             return Ok(());
         }
-        let reason =
-            "a caller never founds a cluster, so it needs the address of a node; set --join or --known-nodes";
+        let reason = "a caller never bootstraps a cluster, so it needs the address of a node; set --join or --known-nodes";
         Err(ConfigErrors(vec![Problem::new(reason.to_owned())]))
     }
 
@@ -647,11 +645,3 @@ pub(crate) struct FileSecrets {
 /// The value that `GET /config` returns. See [`Config::effective`].
 #[derive(Clone, Copy, Debug)]
 pub struct Effective<'a>(&'a Config);
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Setting`")]
-pub type Knob = Setting;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `SETTINGS`")]
-pub const KNOBS: &[Setting] = SETTINGS;

@@ -2,15 +2,13 @@
 //! Windows writes them. This module also trims the characters that editors and env files leave around a
 //! value.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
 /// Character at the beginning of a file that indicates its encoding. It is not a part of the text.
 pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
-
-/// Opening and closing quotes, including those that a word processor makes of the plain ones.
-pub(crate) const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
 /// The reason why a text could not be read. The message is the second half of a sentence that begins with the
 /// source.
@@ -20,21 +18,12 @@ pub enum TextError {
     /// The source cannot be opened or read.
     #[error("cannot be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// The source begins with the byte-order mark of UTF-32.
-    #[error("is UTF-32 text; save it as UTF-8")]
-    Utf32,
-    /// The source contains null bytes, so it may be UTF-16 without a byte-order mark.
-    #[error("is not UTF-8 text, because it contains null bytes; if it is UTF-16, save it as UTF-8")]
-    NullBytes,
-    /// The source is invalid UTF-8.
+    /// The source has another encoding, or is damaged.
     #[error("is not UTF-8 text from line {line} on; save it as UTF-8")]
-    DamagedUtf8 {
+    Undecodable {
         /// The first invalid line, counted from 1.
         line: usize,
     },
-    /// The source is invalid UTF-16.
-    #[error("begins like UTF-16 text, but is damaged; save it as UTF-8")]
-    DamagedUtf16,
 }
 
 /// Reads a text file without its byte-order mark.
@@ -49,43 +38,20 @@ pub fn read_file(path: &Path) -> Result<String, TextError> {
 pub fn read(mut source: impl Read) -> Result<String, TextError> {
     let mut bytes = Vec::new();
     source.read_to_end(&mut bytes)?;
-    decode(bytes)
+    decode(&bytes).map(Cow::into_owned)
 }
 
-/// Decodes text.
+/// Decodes UTF-8, or the encoding that a byte-order mark names.
 ///
 /// # Errors
-/// The bytes are not text, or their encoding is not indicated.
-pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
-    match bytes[..] {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError::Utf32),
-        [0xff, 0xfe, ref rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, ref rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        _ => utf_8(bytes),
-    }
-}
-
-fn utf_8(bytes: Vec<u8>) -> Result<String, TextError> {
-    // Text contains no null characters. In UTF-16, every second byte of an ASCII letter is null.
-    if bytes.contains(&0) {
-        return Err(TextError::NullBytes);
-    }
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(text.strip_prefix(BYTE_ORDER_MARK).map(str::to_owned).unwrap_or(text)),
-        Err(err) => {
-            let valid = err.utf8_error().valid_up_to();
-            let line = 1 + err.as_bytes()[..valid].iter().filter(|byte| **byte == b'\n').count();
-            Err(TextError::DamagedUtf8 { line })
-        }
-    }
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let text = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>();
-    match text {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err(TextError::DamagedUtf16),
+/// The bytes are not text in that encoding.
+pub(crate) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-32, and UTF-16 without a mark, decode without an error, but with null characters between the real ones.
+    let first_invalid = if is_malformed { text.find(char::REPLACEMENT_CHARACTER) } else { text.find('\0') };
+    match first_invalid {
+        Some(at) => Err(TextError::Undecodable { line: 1 + text[..at].matches('\n').count() }),
+        None => Ok(text),
     }
 }
 
@@ -100,10 +66,10 @@ pub fn cleaned(text: &str) -> &str {
 }
 
 fn without_quotes(text: &str) -> Option<&str> {
-    QUOTES.into_iter().find_map(|(open, close)| {
-        let inner = text.strip_prefix(open)?.strip_suffix(close)?;
+    ['"', '\''].into_iter().find_map(|quote| {
+        let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
         // The first and the last quote of `"a","b"` are no pair.
-        (!inner.contains(close)).then_some(inner)
+        (!inner.contains(quote)).then_some(inner)
     })
 }
 
@@ -126,7 +92,7 @@ mod tests {
     const TEXT: &str = "name = \"zoë\"\r\n# 𝄞\n";
 
     fn text_of(bytes: impl Into<Vec<u8>>) -> String {
-        decode(bytes.into()).unwrap()
+        decode(&bytes.into()).unwrap().into_owned()
     }
 
     #[test]
@@ -140,12 +106,16 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_named_and_never_guessed() {
-        let rejection = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
+    fn other_encodings_and_damaged_text_are_rejected() {
+        let rejection = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
         assert!(rejection(b"a = 1\n# zo\xeb\n").contains("not UTF-8 text from line 2 on"));
-        assert!(rejection(b"a\0 \0=\0").contains("UTF-16, save it as UTF-8"));
-        assert!(rejection(b"\xff\xfe\0\0a\0\0\0").contains("UTF-32"));
-        assert!(rejection(b"\xff\xfea").contains("damaged"));
-        assert!(rejection(b"\xff\xfe\x00\xd8").contains("damaged"));
+
+        let unmarked_utf_16: &[u8] = b"a\0 \0=\0";
+        let utf_32 = b"\xff\xfe\0\0a\0\0\0";
+        let half_a_unit = b"\xff\xfea";
+        let half_a_pair = b"\xff\xfe\x00\xd8";
+        for bytes in [unmarked_utf_16, utf_32, half_a_unit, half_a_pair] {
+            assert!(rejection(bytes).ends_with("from line 1 on; save it as UTF-8"), "{bytes:?}");
+        }
     }
 }

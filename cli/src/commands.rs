@@ -10,14 +10,14 @@
 
 mod backup;
 mod children;
-pub(crate) mod client;
+mod client;
 mod completions;
 mod configuration;
 mod confirmation;
 mod demo;
 mod deploys;
 mod entities;
-pub(crate) mod health;
+mod health;
 mod help;
 mod interrupt;
 mod membership;
@@ -42,6 +42,7 @@ use tumen_actors::transport::tls::TlsFiles;
 use tumen_bench::command as bench;
 use tumen_core::NodeName;
 
+pub(crate) use self::backup::archive::Manifest;
 use self::output::print_error;
 use crate::authority;
 

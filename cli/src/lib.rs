@@ -4,7 +4,7 @@
 
 mod authority;
 mod commands;
-mod compat;
+mod migrations;
 
 #[doc(hidden)]
 pub use commands::main;

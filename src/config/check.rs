@@ -22,26 +22,26 @@ impl Config {
             Err(errors) => problems.extend(errors.0),
         }
 
-        let mut refuse = |name: &str, reason: &str| {
+        let mut reject = |name: &str, reason: &str| {
             let line = self.origins.get(name).map(Origin::line).unwrap_or_default();
             problems.push(Problem(line + reason));
         };
         if let Err(errors) = self.check_seeds(self.arbiter.is_some()) {
-            errors.0.iter().for_each(|problem| refuse("caller", &problem.0));
+            errors.0.iter().for_each(|problem| reject("caller", &problem.0));
         }
         if let Err(reason) = self.check_arbiter(self.arbiter.is_some()) {
-            refuse("arbiter", reason);
+            reject("arbiter", reason);
         }
         if let Err(reason) = self.open_arbiter() {
             // Only a pod has the credentials for a Lease, and its file is checked before the pod exists.
             if self.arbiter.as_ref().is_some_and(|url| url.show().starts_with("kubernetes:")) {
                 warnings.push(format!("on this machine a node would not start: {reason}"));
             } else {
-                refuse("arbiter", &reason.to_string());
+                reject("arbiter", &reason.to_string());
             }
         }
         if let Some(reason) = self.data_dir_fault() {
-            refuse("data_dir", &reason);
+            reject("data_dir", &reason);
         }
         if let Err(errors) = self.check_data_location() {
             problems.extend(errors.0);

@@ -1,23 +1,20 @@
 //! Settings that are a length of time.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
+
+use humantime::{DurationError, parse_duration};
 
 use super::Value;
 
-/// The names of each unit, and its milliseconds. Months and years have no fixed length.
-const UNITS: [(&[&str], u64); 6] = [
-    (&["ms", "msec", "millis", "millisecond", "milliseconds"], 1),
-    (&["s", "sec", "secs", "second", "seconds"], 1_000),
-    (&["m", "min", "mins", "minute", "minutes"], 60_000),
-    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
-    (&["d", "day", "days"], 86_400_000),
-    (&["w", "week", "weeks"], 604_800_000),
-];
-
 const NOT_A_DURATION: &str =
     "is not a duration; write a number with its unit, such as 1500ms, 1.5s, 30s or 2m";
-const TOO_FINE: &str = "is more precise than a millisecond";
-const TOO_LONG: &str = "is too long";
+
+/// Maximum length of a number. `humantime` panics on some sums of longer ones.
+const NUMBER_LEN_MAX: usize = 12;
+
+/// Months and years have no fixed length, and settings have no use for less than a millisecond.
+const UNITS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_hours(7 * 24);
 
 impl Value for Duration {
     const SHAPE: &'static str = "TIME";
@@ -27,32 +24,14 @@ impl Value for Duration {
         if text == "0" {
             return Ok(Self::ZERO);
         }
-
-        let mut total: u64 = 0;
-        let mut last_factor = None;
-        let mut rest = text;
-        loop {
-            let (number, after_number) = split_while(rest, |c| c.is_ascii_digit() || c == '.');
-            let (unit, after_unit) = split_while(after_number.trim_start(), |c| c.is_ascii_alphabetic());
-            if !number.is_empty() && after_number.is_empty() {
-                return Err(format!("has no unit; write {text}ms or {text}s"));
+        check_unambiguous(text)?;
+        match parse_duration(&text.to_ascii_lowercase()) {
+            Ok(time) if u64::try_from(time.as_millis()).is_err() => Err("is too long".into()),
+            Ok(time) if time.subsec_nanos().is_multiple_of(1_000_000) => Ok(time),
+            Ok(_) | Err(DurationError::NumberOverflow) => {
+                Err("is too precise; use a smaller unit, down to ms".into())
             }
-            if unit == "M" && last_factor.is_none() && after_unit.is_empty() {
-                return Err(format!("can mean minutes or months; write {number}m, or days such as 30d"));
-            }
-
-            let factor = factor_of(unit).ok_or(NOT_A_DURATION)?;
-            // `1m5m` is a mistyped `1m5s`.
-            if last_factor.is_some_and(|last| factor >= last) {
-                return Err("repeats a unit, or has a smaller one first; write it like 1h30m".into());
-            }
-            total = total.checked_add(millis(number, factor)?).ok_or(TOO_LONG)?;
-            last_factor = Some(factor);
-
-            rest = after_unit.trim_start();
-            if rest.is_empty() {
-                return Ok(Self::from_millis(total));
-            }
+            Err(_) => Err(NOT_A_DURATION.into()),
         }
     }
 
@@ -71,33 +50,35 @@ impl Value for Duration {
     }
 }
 
-fn split_while(text: &str, belongs: fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
-}
+/// Rejects what `humantime` would read as something that the user may not mean: `1 5s` as 15 s, `1m5m` as 6 min, and `1M` as a
+/// month.
+fn check_unambiguous(text: &str) -> Result<(), String> {
+    let words = |belongs: fn(char) -> bool| text.split(move |c| !belongs(c)).filter(|word| !word.is_empty());
+    let numbers: Vec<&str> = words(|c| c.is_ascii_digit() || c == '.').collect();
+    let units: Vec<&str> = words(char::is_alphabetic).collect();
+    if text.ends_with(|c: char| c.is_ascii_digit()) {
+        return Err(format!("has no unit; write {text}ms or {text}s"));
+    }
+    if let ([number], ["M"]) = (&numbers[..], &units[..]) {
+        return Err(format!("can mean minutes or months; write {number}m, or days such as 30d"));
+    }
 
-fn factor_of(unit: &str) -> Option<u64> {
-    let unit = unit.to_ascii_lowercase();
-    UNITS.iter().find(|(names, _)| names.contains(&unit.as_str())).map(|(_, factor)| *factor)
-}
-
-/// Returns `number` × `factor` in whole milliseconds. It uses no floating-point numbers, so `0.1s` is exactly 100 ms.
-fn millis(number: &str, factor: u64) -> Result<u64, String> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    if !digits(whole) || (number.contains('.') && !digits(fraction)) {
+    let length_of = |unit: &&str| {
+        parse_duration(&format!("1{}", unit.to_ascii_lowercase()))
+            .ok()
+            .filter(|length| UNITS.contains(length))
+    };
+    let lengths: Vec<Duration> = units.iter().map(length_of).collect::<Option<_>>().ok_or(NOT_A_DURATION)?;
+    if numbers.len() != lengths.len() {
         return Err(NOT_A_DURATION.into());
     }
-    let fraction = fraction.trim_end_matches('0');
-    let Some(scale) = u32::try_from(fraction.len()).ok().and_then(|places| 10_u128.checked_pow(places))
-    else {
-        return Err(TOO_FINE.into());
-    };
-    let parts = format!("{whole}{fraction}").parse().ok().and_then(|n: u128| n.checked_mul(factor.into()));
-    match parts {
-        Some(parts) if parts % scale != 0 => Err(TOO_FINE.into()),
-        Some(parts) => u64::try_from(parts / scale).map_err(|_| TOO_LONG.into()),
-        None => Err(TOO_LONG.into()),
+    if !lengths.is_sorted_by(|one, next| one > next) {
+        return Err("repeats a unit, or has a smaller one first; write it like 1h30m".into());
     }
+    if numbers.iter().any(|number| number.len() > NUMBER_LEN_MAX) {
+        return Err("is too long".into());
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -122,7 +103,7 @@ mod tests {
             ("2m", 120_000),
             ("0.5m", 30_000),
             ("0.25h", 900_000),
-            ("0.001h", 3_600),
+            ("0.06m", 3_600),
             ("0", 0),
             ("1h30m", 5_400_000),
             ("1H 30M", 5_400_000),
@@ -134,19 +115,21 @@ mod tests {
         ] {
             assert_eq!(time(text), Ok(millis), "{text}");
         }
-        for text in
-            ["", "s", "ms", "-1s", "1 5s", "1,5s", "1y", "1.s", ".5s", "1.2.3s", "1e3s", "5x", "soon", "1µs"]
-        {
+        for text in [
+            "", "s", "ms", "-1s", "1 5s", "1,5s", "1y", "1.s", ".5s", "1.2.3s", "1e3s", "5x", "soon", "1µs",
+            "1us", "1month",
+        ] {
             assert!(time(text).unwrap_err().contains("is not a duration"), "{text}");
         }
         assert!(time("1500").unwrap_err().contains("has no unit; write 1500ms"));
         assert!(time("1h30").unwrap_err().contains("has no unit"));
         assert!(time("1M").unwrap_err().contains("minutes or months"));
         assert!(time("1m5m").unwrap_err().contains("repeats a unit"));
-        assert!(time("0.0005s").unwrap_err().contains("more precise"));
-        assert!(time("0.5ms").unwrap_err().contains("more precise"));
+        assert!(time("0.0005s").unwrap_err().contains("too precise"));
+        assert!(time("0.5ms").unwrap_err().contains("too precise"));
         assert!(time("99999999999999999999s").unwrap_err().contains("too long"));
-        assert!(time("18446744073709551615h").unwrap_err().contains("too long"));
+        assert!(time("999999999999w").unwrap_err().contains("too long"));
+        assert!(time("18446744073709551615s 1000ms").unwrap_err().contains("too long"));
     }
 
     #[test]

@@ -91,7 +91,7 @@ proptest! {
     fn quotes_spaces_and_line_breaks_change_no_setting(
         before in padding(),
         after in padding(),
-        quotes in select(&[("", ""), ("\"", "\""), ("'", "'"), ("“", "”"), ("\" ", " \"")][..]),
+        quotes in select(&[("", ""), ("\"", "\""), ("'", "'"), ("\" ", " \"")][..]),
         source in select(sources().to_vec()),
     ) {
         let dir = tempfile::tempdir().unwrap();
@@ -184,6 +184,17 @@ fn a_secret_keeps_the_spelling_that_other_nodes_may_have() {
 }
 
 #[test]
+fn the_initial_format_can_only_be_3() {
+    for source in sources() {
+        assert!(resolve([layer(source.clone(), "initial_format", "3")]).is_ok());
+        for text in ["2", "4", "newest"] {
+            let reason = resolve([layer(source.clone(), "initial_format", text)]).unwrap_err();
+            assert!(reason.contains("remove this setting"), "{reason}");
+        }
+    }
+}
+
+#[test]
 fn a_flag_is_no_value_of_the_flag_before_it() {
     let reason = resolve([layer(Source::Flag, "data_dir", "--mode=sync")]).unwrap_err();
     assert!(reason.ends_with("--data-dir has no value, because another flag follows it"), "{reason}");
@@ -199,6 +210,7 @@ fn a_tilde_is_the_home_directory() {
 fn a_directory_with_a_mistaken_name_is_not_created() {
     for (text, cause) in [
         ("\"/srv/data", "quote"),
+        ("“/srv/data”", "quote"),
         ("$HOME/data", "variable"),
         ("/srv/${NODE}", "variable"),
         ("~shop/data", "home directory"),
@@ -214,7 +226,7 @@ fn a_directory_with_a_mistaken_name_is_not_created() {
 }
 
 #[test]
-fn a_node_with_data_in_an_oddly_named_directory_never_starts_empty() {
+fn a_node_keeps_using_an_oddly_named_directory_with_its_data() {
     for end in ["\r", " "] {
         let dir = tempfile::tempdir().unwrap();
         let meant = dir.path().join("data").display().to_string();
@@ -226,9 +238,6 @@ fn a_node_with_data_in_an_oddly_named_directory_never_starts_empty() {
         fs::write(Path::new(&odd).join(store::FILE_NAME), "").unwrap();
         assert_eq!(data_dir(&odd), Ok(PathBuf::from(&odd)));
         assert!(variable("data_dir", &odd).unwrap().notes()[0].contains("so the node uses it"));
-        for corrected in [meant.clone(), format!("'{meant}'")] {
-            assert!(data_dir(&corrected).unwrap_err().contains("move that directory"));
-        }
 
         fs::rename(&odd, &meant).unwrap();
         assert_eq!(data_dir(&odd), Ok(PathBuf::from(&meant)));
@@ -266,11 +275,11 @@ fn the_start_and_the_commands_read_the_same_values() {
 fn a_check_finds_what_the_start_rejects_or_warns_of() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
-    fs::write(&file, format!("{SECRET}\n#old\n")).unwrap();
+    fs::write(&file, format!("{SECRET}\n${{OLD}}\n")).unwrap();
     let check = |text: &str| resolve([Layer::toml(Path::new("a.toml"), text)]).unwrap().check_start();
 
     for (text, cause) in [
-        ("caller = true".to_owned(), "never founds"),
+        ("caller = true".to_owned(), "never bootstraps"),
         ("arbiter = 'postgres://db'\nconsistency = 'available'".to_owned(), "needs consistency majority"),
         (format!("arbiter = 'postgres://db?password_file={}.gone'", file.display()), "cannot be read"),
         (format!("data_dir = {:?}", file.join("data")), "is a file"),
@@ -285,9 +294,12 @@ fn a_check_finds_what_the_start_rejects_or_warns_of() {
     let limits = "memory_only = true\ndisk_limit = '1GB'\nmemory_limit = '1GB'\nmemory_budget = '2GB'";
     let warnings = check(&format!("http_token = '{SECRET}'\nhttp_read_token_file = {file:?}\n{limits}"));
     let warnings = warnings.unwrap().join("\n");
-    for part in
-        ["line 2 is ignored", "read is also a token of the role operate", "without data_dir", "exceeds"]
-    {
+    for part in [
+        "line 2 looks like a placeholder",
+        "read is also a token of the role operate",
+        "without data_dir",
+        "exceeds",
+    ] {
         assert!(warnings.contains(part), "{part}: {warnings}");
     }
 }

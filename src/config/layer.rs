@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 use tumen_core::sorting::SharedSort;
 
 use super::setting::Setting;
-use super::{Partial, Problem, SETTINGS, Secret, Size, Value, Values, Warning, lease_setting};
+use super::{Partial, Problem, SETTINGS, Secret, Size, Value, Warning, lease_setting};
 use crate::text::{self, cleaned, visible};
 
 /// The source of a value. The variants are ordered from the lowest precedence to the highest.
@@ -58,12 +58,12 @@ pub struct Layer {
     /// The source.
     pub(super) source: Source,
     /// Its values.
-    pub(super) values: Values,
+    pub(super) values: Partial,
     /// Origins of its values.
     pub(super) origins: Origins,
     /// Settings whose values could not be parsed. The rules skip them.
     pub(super) unparsed: Vec<&'static str>,
-    /// Values and keys that could not be parsed.
+    /// Partial and keys that could not be parsed.
     pub(super) problems: Vec<Problem>,
     /// Entries that are probably mistakes.
     pub(super) warnings: Vec<Warning>,
@@ -78,7 +78,7 @@ impl Layer {
     pub fn new(source: Source) -> Self {
         Self {
             source,
-            values: Values::default(),
+            values: Partial::default(),
             origins: Origins::new(),
             unparsed: Vec::new(),
             problems: Vec::new(),
@@ -90,7 +90,7 @@ impl Layer {
 
     /// Creates a source from typed values in code.
     pub fn builder(values: Partial) -> Self {
-        Self { values: Values::of(values), ..Self::new(Source::Builder) }
+        Self { values, ..Self::new(Source::Builder) }
     }
 
     /// Declares that your code provides a placement strategy with this name.
@@ -147,7 +147,7 @@ impl Layer {
                     layer.problems.push(Problem::new(reason));
                 }
                 (Some(setting), Ok(texts)) => layer.read(setting, &texts, at),
-                (Some(setting), Err(reason)) => layer.refuse(setting, String::new(), at, &reason),
+                (Some(setting), Err(reason)) => layer.reject(setting, String::new(), at, &reason),
             }
         }
 
@@ -179,7 +179,7 @@ impl Layer {
             };
             match value.to_str() {
                 Some(text) => layer.read(setting, &[text.to_owned()], name.clone()),
-                None => layer.refuse(setting, String::new(), name.clone(), "is not valid Unicode"),
+                None => layer.reject(setting, String::new(), name.clone(), "is not valid Unicode"),
             }
         }
 
@@ -209,7 +209,7 @@ impl Layer {
         let text = texts.join(",");
         // A shell drops an empty variable from `--zone $ZONE --caller`, so the next flag arrives as the value.
         if self.source == Source::Flag && is_flag(&text) {
-            return self.refuse(
+            return self.reject(
                 setting,
                 String::new(),
                 location,
@@ -230,17 +230,21 @@ impl Layer {
             ("handover_bytes_per_second", [rate]) => {
                 Size::parse_input(rate).map(|size| self.values.handover_bytes_per_second = Some(size.0))
             }
+            ("initial_format", _) if cleaned(&text) != "3" => Err(
+                "is not supported, because a new cluster always starts with format 3; remove this setting"
+                    .into(),
+            ),
             _ => self.values.read(setting.name, texts),
         };
         match read {
             Ok(()) => {
                 self.origins.insert(setting.name, self.origin(setting, text, location));
             }
-            Err(err) => self.refuse(setting, text, location, &err),
+            Err(err) => self.reject(setting, text, location, &err),
         }
     }
 
-    fn refuse(&mut self, setting: &'static Setting, text: String, location: String, reason: &str) {
+    fn reject(&mut self, setting: &'static Setting, text: String, location: String, reason: &str) {
         let origin = self.origin(setting, text, location);
         self.problems.push(Problem::new(format!("{} {reason}", origin.subject(setting))));
         self.unparsed.push(setting.name);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tumen_actors::replication::Pace;
 use tumen_core::cluster::configuration::settings::StartedWith;
 use tumen_core::cluster::consensus::lease;
-use tumen_core::cluster::deploys::format::Format;
 use tumen_core::cluster::health;
 use tumen_core::cluster::membership::gossip;
 use tumen_core::cluster::membership::sides::SplitPolicy;
@@ -44,11 +43,6 @@ impl Config {
         let defaults = coordinator::Config::default();
         coordinator::Config {
             min_nodes: self.min_nodes as usize,
-            initial_format: if self.initial_format < Format::NEWEST.number() {
-                Format::Named
-            } else {
-                Format::NEWEST
-            },
             upgrade: self.upgrade,
             chosen_mode: (self.is_given("mode") || self.consistency.is_available()).then_some(self.mode),
             create: self.create,

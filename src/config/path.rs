@@ -2,16 +2,20 @@
 //!
 //! ```text
 //!  "/srv/data"\r, ~/data    the path that is meant, unless something is stored under the literal name
-//!  $HOME/data, "/srv/data   refused, unless it exists
-//!  /srv/data                refused if it has no data, and ./"/srv/data" has
+//!  $HOME/data, "/srv/data   rejected, unless it exists
 //! ```
+//!
+//! `data_location` notices a data directory that differs from that of the last start.
 
 use std::path::{Path, PathBuf};
 
 use tumen_actors::store;
 
 use super::Value;
-use crate::text::{QUOTES, cleaned};
+use crate::text::cleaned;
+
+/// Plain quotes, and those that a word processor makes of them.
+const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 
 impl Value for PathBuf {
     const SHAPE: &'static str = "PATH";
@@ -55,7 +59,7 @@ fn is_in_use(path: &Path) -> bool {
 
 /// Returns why a path is probably a mistake. The text continues a sentence about the setting.
 pub(super) fn flaw(text: &str) -> Option<&'static str> {
-    let has_quote = QUOTES.iter().any(|(open, close)| text.starts_with(*open) || text.ends_with(*close));
+    let has_quote = text.starts_with(QUOTES) || text.ends_with(QUOTES);
     let has_variable = text.starts_with('$') || ["/$", "${", "$(", "{{"].iter().any(|it| text.contains(it));
     if has_quote {
         Some("has a quote in its name")
@@ -74,30 +78,6 @@ pub(super) fn flaw(text: &str) -> Option<&'static str> {
     } else {
         None
     }
-}
-
-/// If `dir` has no data, returns a directory with data whose name is `dir` as an env file may have spelt it. A node would
-/// otherwise start empty once its operator has corrected the spelling.
-pub(super) fn stray_data_dir(dir: &Path) -> Option<PathBuf> {
-    if has_data(dir) {
-        return None;
-    }
-
-    let mut spellings = vec![dir.display().to_string()];
-    if let Some(rest) = home().and_then(|home| dir.strip_prefix(home).ok()) {
-        spellings.extend(["~", "$HOME", "${HOME}"].map(|home| format!("{home}/{}", rest.display())));
-    }
-    for spelling in spellings {
-        for (before, after) in [("", ""), ("\"", "\""), ("'", "'"), (" ", "")] {
-            for end in ["", "\r", "\n", "\r\n", " ", "\t"] {
-                let stray = PathBuf::from(format!("{before}{spelling}{after}{end}"));
-                if has_data(&stray) {
-                    return std::path::absolute(stray).ok();
-                }
-            }
-        }
-    }
-    None
 }
 
 /// Returns a path as a shell command must spell it.

@@ -14,8 +14,8 @@ use tumen_core::sorting::SharedSort;
 use super::layer::find_setting;
 use super::value::SECRET_LEN_GOOD;
 use super::{
-    Address, Config, ConfigErrors, Http, Layer, Listen, Origin, Origins, Problem, SETTINGS, Secret, Seed,
-    Setting, Source, Value, Values, Warning, log_filter, path, secret_file,
+    Address, Config, ConfigErrors, Http, Layer, Listen, Origin, Origins, Partial, Problem, SETTINGS, Secret,
+    Seed, Setting, Source, Value, Warning, log_filter, path, secret_file,
 };
 use crate::text::cleaned;
 
@@ -45,7 +45,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     let has_lease = values.lease.is_some();
     let mut config = values.complete(validator.origins.clone());
     if !has_lease {
-        // This applies until a snapshot records a lease. Nodes of older versions accept only their own length.
+        // This applies until a snapshot records a lease.
         config.lease = lease::FORMER_DEFAULT.max(config.lease_min());
     }
 
@@ -74,7 +74,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
 
 /// Completes the settings that all nodes of a fleet share: they have `bootstrap_expect` or an arbiter, and neither a name nor a
 /// disk. Such a node takes the name of its host, and listens at the port at which it looks for the others.
-fn complete_fleet_node(values: &mut Values, has_arbiter: bool) {
+fn complete_fleet_node(values: &mut Partial, has_arbiter: bool) {
     let expects_others = has_arbiter || values.bootstrap_expect.is_some();
     if values.name.is_some() || values.data_dir.is_some() || !expects_others {
         return;
@@ -110,8 +110,8 @@ struct Validator {
 }
 
 impl Validator {
-    fn merge_layers(&mut self, layers: Vec<Layer>) -> Values {
-        let mut values = Values::default();
+    fn merge_layers(&mut self, layers: Vec<Layer>) -> Partial {
+        let mut values = Partial::default();
         for layer in layers {
             if layer.has_automatic_lease {
                 values.lease = None;
@@ -130,14 +130,14 @@ impl Validator {
         values
     }
 
-    fn check_bounds(&mut self, values: &mut Values) {
+    fn check_bounds(&mut self, values: &mut Partial) {
         for (name, low, high) in values.drop_out_of_bounds() {
             let subject = self.subject(name, None);
             self.add_problem(name, format!("{subject} must be from {low} to {high}"));
         }
     }
 
-    fn check_name(&mut self, values: &mut Values) {
+    fn check_name(&mut self, values: &mut Partial) {
         if values.name.is_none() {
             if !self.invalid.contains(&"name") {
                 let how = "set --name, NODE_ID, or name in the file, to a different value on each node";
@@ -147,8 +147,8 @@ impl Validator {
         }
     }
 
-    fn read_secrets(&mut self, values: &mut Values) {
-        let Values { cookie, cookie_file, http_token, http_token_file, .. } = values;
+    fn read_secrets(&mut self, values: &mut Partial) {
+        let Partial { cookie, cookie_file, http_token, http_token_file, .. } = values;
         self.read_secret("cookie", cookie, "cookie_file", cookie_file.as_deref());
         self.read_secret("http_token", http_token, "http_token_file", http_token_file.as_deref());
     }
@@ -201,7 +201,7 @@ impl Validator {
     }
 
     /// If only the HTTP port is configured, the cluster port has a fixed distance from it.
-    fn choose_listen_address(&mut self, values: &mut Values) {
+    fn choose_listen_address(&mut self, values: &mut Partial) {
         if values.listen.is_some() {
             return;
         }
@@ -411,15 +411,6 @@ impl Validator {
                 let how = "correct it, or create the directory if this name is meant";
                 self.add_problem(name, format!("{subject} {flaw}; {how}"));
             }
-        }
-
-        if let Some(dir) = &config.data_dir
-            && !config.caller
-            && let Some(stray) = path::stray_data_dir(dir)
-        {
-            let subject = self.subject("data_dir", None);
-            let how = format!("move that directory to {dir:?}, or delete it to start without its data");
-            self.add_problem("data_dir", format!("{subject} has no data, but {stray:?} has; {how}"));
         }
     }
 

@@ -2,7 +2,7 @@
 //! variable and its key in the file.
 //!
 //! ```text
-//!                        ┌─▶ Values    the values of one source   (every field may be missing)
+//!                        ┌─▶ Partial   the values of one source   (every field may be missing)
 //! settings_table! { the table } ──┼─▶ Config    the effective values       (documented, with defaults)
 //!                        └─▶ SETTINGS  for the command line, the environment and the file
 //! ```
@@ -22,7 +22,7 @@ pub struct Setting {
     pub default: Option<&'static str>,
     /// Lowest and highest valid value.
     pub bounds: Option<(&'static str, &'static str)>,
-    /// An alternative, older name of the environment variable. If both are set, `TUMEN_…` takes precedence.
+    /// A second name of the environment variable. If both are set, `TUMEN_…` takes precedence.
     pub also: Option<&'static str>,
     /// `true` if the setting accepts several values.
     pub list: bool,
@@ -53,8 +53,6 @@ impl Setting {
 /// Defines `Partial`, `Config` and `SETTINGS` from the table. The keyword of an entry defines its field in `Config`: `plain`
 /// has a default, `maybe` is an `Option`, and `needed` has no default. `Config::resolve` ensures that a `needed` field has a
 /// value, and computes a missing `derived` one from other settings.
-///
-/// `Partial` is exhaustive and can't gain a field. So new settings follow the `;` in the table, which leaves them out of it.
 macro_rules! settings_table {
     (@type maybe $type:ty) => { Option<$type> };
     (@type $kind:ident $type:ty) => { $type };
@@ -69,32 +67,7 @@ macro_rules! settings_table {
     (@or) => { None };
     (@or $some:expr) => { Some($some) };
 
-    ($($section:literal $entries:tt)* ; $($later:tt)*) => {
-        settings_table!(@partial $($entries)*);
-        settings_table!(@all $($section $entries)* $($later)*);
-    };
-
-    (@partial $({
-        $($(#[doc = $doc:literal])+ $kind:ident $name:ident: $type:ty $(= $default:literal)? $([$($note:tt)*])*;)*
-    })*) => {
-        /// Typed settings for [`Layer::builder`]. Every field is optional. Use [`Layer::say`] for settings
-        /// that have no field here.
-        #[derive(Clone, Debug, Default)]
-        pub struct Partial {
-            $($(
-                #[doc = concat!("See [`Config::", stringify!($name), "`].")]
-                pub $name: Option<$type>,
-            )*)*
-        }
-
-        impl Values {
-            fn of(partial: Partial) -> Self {
-                Self { $($( $name: partial.$name, )*)* ..Self::default() }
-            }
-        }
-    };
-
-    (@all $(
+    ($(
         $section:literal {
             $(
                 $(#[doc = $doc:literal])+
@@ -124,10 +97,13 @@ macro_rules! settings_table {
             has_default_data_dir: bool,
         }
 
-        /// The settings of one source. Each may be missing.
+        /// The typed settings of one source, for [`Layer::builder`]. Every field is optional.
         #[derive(Clone, Debug, Default)]
-        struct Values {
-            $($( $name: Option<$type>, )*)*
+        pub struct Partial {
+            $($(
+                #[doc = concat!("See [`Config::", stringify!($name), "`].")]
+                pub $name: Option<$type>,
+            )*)*
         }
 
         /// All settings, in the order of the documentation.
@@ -145,7 +121,7 @@ macro_rules! settings_table {
             },
         )*)*];
 
-        impl Values {
+        impl Partial {
             /// Parses the texts that a source contains for the setting `name`.
             ///
             /// # Panics

@@ -16,7 +16,6 @@ use tumen_core::names::registry::conflict::ConflictPolicy;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::{ClusterName, NodeName};
 
-use super::secret_file;
 use crate::text::cleaned;
 
 /// A type that a setting can have. Its values are parsed from text and formatted as text.
@@ -330,7 +329,7 @@ impl Value for Secret {
     fn parse(text: &str) -> Result<Self, String> {
         match text.len() {
             0 => Err("is empty".into()),
-            len if len > SECRET_LEN_MAX => Err(format!("has {len} bytes; the limit is {SECRET_LEN_MAX}")),
+            len if len > SECRET_LEN_MAX => Err(format!("is longer than {SECRET_LEN_MAX} bytes")),
             _ if text.chars().any(char::is_control) => Err("contains a control character".into()),
             _ => Ok(Self([text.into()].into())),
         }
@@ -339,7 +338,7 @@ impl Value for Secret {
     /// Quotes and spaces can be a part of a secret that other nodes and clients use, so it is accepted with and without them.
     fn parse_input(text: &str) -> Result<Self, String> {
         if text.trim_start().starts_with("# ") {
-            return Err(format!("is a comment; {}", secret_file::HOW_TO_QUOTE));
+            return Err("is a comment; if a secret begins like a comment, put quotes around it".into());
         }
 
         let clean = Self::parse(cleaned(text))?;

@@ -9,7 +9,7 @@ use axum::extract::State;
 use serde_json::{Map, Value, json};
 
 use super::app::AppState;
-use super::operations::{MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
+use super::operations::{CHILD_PARAMETERS, MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
 use super::requests::parameters::LAST_EVENT_ID;
 use crate::index::IndexInfo;
 use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
@@ -92,7 +92,7 @@ fn message(route: &JsonRoute) -> Value {
         Receiver::EntityHandler if route.is_stream => "Idempotency-Key",
         Receiver::EntityHandler => MESSAGE_PARAMETERS,
         Receiver::Worker => "Idempotency-Key",
-        Receiver::Child => "shard_key shard_index",
+        Receiver::Child => CHILD_PARAMETERS,
         Receiver::EntityQuery => "",
     };
     let bodies = route.schemas().map(|schema| Some(json!({ "application/json": { "schema": schema } })));

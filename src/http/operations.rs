@@ -6,6 +6,10 @@ use axum::http::Method;
 
 /// Parameters of the application's messages. Only some messages support each.
 pub(super) const MESSAGE_PARAMETERS: &str = "Idempotency-Key send delay_ms";
+/// Parameters of the messages to children.
+pub(super) const CHILD_PARAMETERS: &str = "shard_key shard_index";
+/// Parameters of the lookups in an index.
+const LOOKUP_PARAMETERS: &str = "value none prefix from to after limit descending arguments";
 /// Parameters of the events of an entity.
 pub(super) const WATCH_PARAMETERS: &str = "after Last-Event-ID";
 
@@ -35,15 +39,16 @@ impl Operation {
         Some(Self { method, path, parameters, request, response, summary })
     }
 
-    /// Finds the operation of a request. That of a message or of events has only parameters.
+    /// Finds the operation of a request. That of a message, of events or of a lookup has only parameters.
     pub(super) fn find(method: &Method, path: &str) -> Option<Self> {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+        let only = |parameters| Some(Self { parameters, ..Self::default() });
         let mut segments: Vec<&str> = path.split('/').collect();
         match segments[..] {
-            [_, "entities" | "workers" | "children", _, _, _] => {
-                let parameters = if method == "GET" { WATCH_PARAMETERS } else { MESSAGE_PARAMETERS };
-                return Some(Self { parameters, ..Self::default() });
-            }
+            [_, "entities", _, _, _] if method == "GET" => return only(WATCH_PARAMETERS),
+            [_, "entities" | "workers", _, _, _] => return only(MESSAGE_PARAMETERS),
+            [_, "children", _, _, _] => return only(CHILD_PARAMETERS),
+            [_, "indexes", ..] => return only(LOOKUP_PARAMETERS),
             // Their keys may contain slashes.
             [_, "kv" | "config", ..] => segments.truncate(3),
             _ => {}
@@ -53,14 +58,8 @@ impl Operation {
     }
 
     /// Returns the names of its parameters and headers.
-    pub(super) fn parameter_names(&self) -> impl Iterator<Item = &'static str> + Clone + use<> {
+    pub(super) fn parameter_names(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.parameters.split_whitespace().map(|it| it.trim_end_matches('!'))
-    }
-
-    /// Returns the names of the fields that its body may leave out.
-    pub(super) fn optional_fields(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let optional = self.request.split_whitespace().filter(|it| !it.ends_with('!'));
-        optional.filter_map(|it| Some(it.split_once(':')?.0))
     }
 
     fn has_path(&self, segments: &[&str]) -> bool {

@@ -317,11 +317,11 @@ fn files_are_read_as_editors_on_windows_save_them() {
         path
     };
     for encoding in ["utf-8 with a mark", "utf-16"] {
-        let cookie = save("cookie", "a very secret cookie\r\n", encoding);
+        let cookie = save("cookie", "a-very-secret-cookie\r\n", encoding);
         let text = format!("name = \"n\"\r\nzone = \"hall-a\"\r\ncookie_file = {cookie:?}\r\n");
         let config = resolved([Layer::file(&save("tumen.toml", &text, encoding))]);
         let cookie = config.cookie.as_ref().map(|cookie| cookie.expose());
-        assert_eq!((config.name.as_str(), cookie), ("n", Some("a very secret cookie")), "{encoding}");
+        assert_eq!((config.name.as_str(), cookie), ("n", Some("a-very-secret-cookie")), "{encoding}");
     }
     let path = dir.path().join("latin.toml");
     std::fs::write(&path, b"name = \"n\"\n# f\xfcr alle\n").unwrap();
@@ -359,22 +359,23 @@ fn secrets_come_from_files_and_are_never_shown() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let write = |name: &str, text: &[u8]| std::fs::write(path(name), text).unwrap();
-    write("cookie", b"a very secret cookie\r\n");
+    write("cookie", b"a-very-secret-cookie\r\n");
+    write("prose", b"a-very-secret-cookie\n// Managed by a tool\n");
     write("empty", b"\n");
     write("binary", &[0xff, 0xff]);
     write("huge", &vec![b'x'; 1 << 20]);
 
     let config = resolved([flags(&format!("--name n --cookie-file {}", path("cookie")))]);
-    assert_eq!(config.cookie.as_ref().map(|cookie| cookie.expose()), Some("a very secret cookie"));
+    assert_eq!(config.cookie.as_ref().map(|cookie| cookie.expose()), Some("a-very-secret-cookie"));
     let shown = format!("{config:?} {}", serde_json::to_string(&config.effective()).unwrap());
-    assert!(!shown.contains("very secret") && shown.contains(r#""cookie":"redacted""#), "{shown}");
+    assert!(!shown.contains("very-secret") && shown.contains(r#""cookie":"redacted""#), "{shown}");
 
     // The stronger source wins, no matter which of them sets the cookie and which its file. One source must not set both.
     let config = resolved([
         env(&[("TUMEN_COOKIE", "from the environment"), ("NODE_ID", "n")]),
         flags(&format!("--cookie-file {}", path("cookie"))),
     ]);
-    assert_eq!(config.cookie.as_ref().map(|cookie| cookie.expose()), Some("a very secret cookie"));
+    assert_eq!(config.cookie.as_ref().map(|cookie| cookie.expose()), Some("a-very-secret-cookie"));
     let filed = file(&format!("cookie_file = {:?}", path("cookie")));
     let config = resolved([filed, env(&[("TUMEN_COOKIE", "from the environment"), ("NODE_ID", "n")])]);
     assert_eq!(config.cookie.as_ref().map(|cookie| cookie.expose()), Some("from the environment"));
@@ -387,9 +388,10 @@ fn secrets_come_from_files_and_are_never_shown() {
     );
 
     for (name, reason) in [
-        ("empty", "contains a secret that is empty"),
+        ("empty", "contains no secret"),
         ("binary", "is not UTF-8 text from line 1 on; save it as UTF-8"),
-        ("huge", "contains a secret that has 4099 bytes; the limit is 4096"),
+        ("huge", "line 1 is longer than 4096 bytes"),
+        ("prose", "line 2 contains a space"),
         ("missing", "cannot be read: "),
     ] {
         // An unreadable cookie is reported as one problem, not also as a port without a cookie.

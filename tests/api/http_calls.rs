@@ -42,7 +42,7 @@ fn check_both_ways(setup: impl FnOnce(tumen::Builder) -> tumen::Builder, cases: 
     runtime.block_on(node.ready()).unwrap();
     let address = node.http_address().unwrap().to_string();
     for Case { path, header, status } in cases {
-        let [plain, routed] = ["", "?unrelated"].map(|query| {
+        let [plain, routed] = ["", "?_=1"].map(|query| {
             let path = format!("/entities/lamp/{path}{query}");
             Http::new().ask_with("POST", &address, &path, header.split_once(": ").unwrap(), "{}").unwrap()
         });

@@ -5,7 +5,6 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use tumen::config::{self, KNOBS, Knob};
 use tumen::names::echo::Echo;
 use tumen::prelude::*;
 use tumen::{Builder, Epoch, http, kv, names, node, replica_check, worker};
@@ -86,13 +85,11 @@ fn each_former_name_means_the_present_type() {
     }
     same! {
         Failure => CallError,
-        Knob => config::Setting,
         http::shapes::Ledger => http::shapes::RequestStats,
         kv::Expected => kv::Precondition,
         worker::Handlers<kv::Kv> => worker::WorkerHandlers<kv::Kv>,
         worker::Place => worker::WorkerInfo,
     }
-    assert!(std::ptr::eq(KNOBS, config::SETTINGS));
 }
 
 #[test]

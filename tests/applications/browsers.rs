@@ -1,4 +1,4 @@
-//! Origins, the hook that admits clients, and parameters that nearly are tumen's.
+//! Origins, the hook that admits clients, and query parameters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -231,40 +231,37 @@ async fn a_hook_that_fails_admits_nobody_and_one_that_changes_its_mind_ends_the_
 }
 
 #[tokio::test]
-async fn near_misses_of_parameters_are_rejected_and_unrelated_ones_pass() {
+async fn every_unknown_parameter_but_the_cache_buster_is_rejected() {
     let cluster = TestCluster::new(1).seed(1).start(shop).await;
-    for (request, names, meant) in [
+    for (request, names, known) in [
         (
             ADD,
-            "delay delayMs delay-ms DELAY_MS delay_s delay_seconds dealy_ms dely amp;delay_ms d%65lay",
-            "delay_ms",
+            "delay delayMs amp;delay_ms d%65lay Send Idempotency-Key utm_source shard_key %zz _a",
+            "send, delay_ms",
         ),
-        (ADD, "Send sned snd sent", "use send"),
-        (ADD, "idempotency_key idempotencyKey Idempotency-Key", "header Idempotency-Key"),
-        ("POST /workers/cache/a/warm_up", "delay", "delay_ms"),
-        (WATCH, "last_event_id lastEventID", "use lastEventId"),
-        (WATCH, "After afer", "use after"),
-        ("PUT /kv/a/b", "if_match", "header If-Match"),
-        ("GET /ready", "replica", "use replicas"),
-        ("GET /plan", "remvoe", "use remove"),
-        ("POST /state", "dry_run dryRun", "dry_run into"),
-        ("POST /backup/kinds/cart", "partition", "use partitions"),
+        ("POST /workers/cache/a/warm_up", "delay", "send, delay_ms"),
+        (WATCH, "last_event_id lastEventID Last-Event-ID afer", "after, lastEventId"),
+        ("PUT /kv/a/b", "if_match", "none"),
+        ("GET /ready", "replica probe", "replicas, actors, arbiter"),
+        ("GET /plan", "remvoe lastEventId", "add, remove"),
+        ("POST /state", "dry_run", "none"),
+        ("POST /backup/kinds/cart", "partition", "restore, partitions"),
     ] {
         for name in names.split(' ') {
-            let (status, body) =
-                http(&cluster, 0, &format!("{request}?send=true&{name}=60000"), &[], "").await;
-            assert!(status == 400 && body.contains(meant), "{request} {name}: {status} {body}");
+            let (status, body) = http(&cluster, 0, &format!("{request}?_=1&{name}=60000"), &[], "").await;
+            assert_eq!(status, 400, "{request} {name}: {body}");
+            assert!(body.contains(&format!("it takes {known}")), "{request} {name}: {body}");
         }
     }
-    let unrelated = "_=1&utm_source=a&sender=b&end=2&seed=3&relay=4&delay_reason=c&key=d&&%zz&%C3%A9";
-    assert_eq!(outcome(&cluster, &format!("{ADD}?send=true&delay_ms=60000&{unrelated}"), &[]).await, "202");
-    assert_eq!(outcome(&cluster, &format!("{WATCH}?{unrelated}"), &[]).await, "200");
+
+    assert_eq!(outcome(&cluster, &format!("{ADD}?send=true&&delay_ms=60000&_=1"), &[]).await, "202");
+    assert_eq!(outcome(&cluster, &format!("{WATCH}?_=1&_=2"), &[]).await, "200");
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(http(&cluster, 0, &format!("{ADD}?{unrelated}"), &[], "").await.1, "1");
+    assert_eq!(http(&cluster, 0, &format!("{ADD}?_=1"), &[], "").await.1, "1");
 }
 
 #[tokio::test]
-async fn all_routes_read_signs_repeats_and_stray_percent_signs_alike() {
+async fn all_routes_read_repeats_and_stray_percent_signs_alike() {
     let cluster = TestCluster::new(1).seed(1).start(shop).await;
     let get = async |path: &str| http(&cluster, 0, &format!("GET {path}"), &[], "").await;
     for key in ["%25zz1", "%25zz2", "other"] {
@@ -273,12 +270,7 @@ async fn all_routes_read_signs_repeats_and_stray_percent_signs_alike() {
     }
 
     for list in ["/entities/cart", "/meta"] {
-        for (query, count) in [
-            ("prefix=%zz", 2),
-            ("prefix=%25zz&limit=+1", 1),
-            ("prefix=other&prefix=%25zz", 2),
-            ("prefix=%25zz&limit=1&limit=5", 2),
-        ] {
+        for (query, count) in [("prefix=%zz", 2), ("prefix=%25zz&limit=1", 1)] {
             let (status, body) = get(&format!("{list}?{query}")).await;
             assert_eq!(status, 200, "{list}?{query}: {body}");
             // The cursor of the next page may repeat a key.
@@ -288,13 +280,13 @@ async fn all_routes_read_signs_repeats_and_stray_percent_signs_alike() {
         assert_eq!(get(&format!("{list}?limit=five")).await.0, 400);
     }
 
-    assert_eq!(get("/partitions/key?key=a&key=b").await, get("/partitions/key?key=a").await);
-    assert_eq!(get("/partitions?group=names&group=names").await.0, 200);
     for (path, error) in [
+        ("/partitions/key?key=a&key=b", "key is given twice"),
+        ("/meta?limit=1&limit=1", "limit is given twice"),
         ("/partitions?group=names&group=users", "group is given twice"),
-        ("/partitions?group=all", "group must be one of users, names"),
-        ("/partitions?lost", "lost must be true or false"),
-        ("/plan?add=-1", "add must be a whole number"),
+        ("/partitions?group=all", "group: unknown variant `all`, expected `users` or `names`"),
+        ("/partitions?lost", "lost: provided string was not `true` or `false`"),
+        ("/plan?add=-1", "add: invalid digit"),
     ] {
         let (status, body) = get(path).await;
         assert_eq!(status, 400, "{path}");

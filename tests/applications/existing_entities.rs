@@ -130,7 +130,7 @@ async fn the_route_has_the_condition_and_obeys_the_hook() {
         ("bob/greet/if-exists", 404, "no_such_entity"),
         ("bob/points/if-exists", 404, "no_such_entity"),
         ("bob/greet/if-exists?send=true", 202, ""),
-        ("bob/greet?if_exists=true", 400, "/if-exists"),
+        ("bob/greet?if_exists=true", 400, "has no parameter"),
         ("eve/greet/if-exists", 403, "forbidden"),
     ] {
         let response = http(&cluster, 0, &format!("POST /entities/customer/{path}"), &[], "").await;

@@ -74,8 +74,8 @@ async fn nested_and_misplaced_names_get_their_right_spelling() {
         ("POST /cluster/purge", json!({ "allReplies": true }), "use the query parameter all_replies"),
         ("DELETE /kv/a", json!({ "if_match": "1" }), "use the header If-Match"),
         ("POST /cluster/purge?all_replies", json!({}), "must be true or false"),
-        ("POST /restore?overwrite=true", json!({ "backup": "a" }), "put overwrite into"),
-        ("POST /children?restart=temporary", json!({}), "put restart into"),
+        ("POST /restore?overwrite=true", json!({ "backup": "a" }), "has no parameter"),
+        ("POST /children?restart=temporary", json!({}), "has no parameter"),
     ] {
         assert_refused(&http, request, &body, advice).await;
     }

@@ -102,6 +102,8 @@ async fn parameters_select_order_and_continue() {
         ("due?value=7&to=8", 400, ""),
         ("due?prefix=7", 400, ""),
         ("due?until=7", 400, ""),
+        ("due?_until=7", 400, ""),
+        ("due?value=7&_=1", 200, "cd"),
         ("due?to=7&to=8", 400, ""),
         ("due?limit=0", 400, ""),
         ("due?after=!", 400, ""),

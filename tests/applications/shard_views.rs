@@ -123,7 +123,7 @@ async fn a_client_calls_a_shard_by_key_or_index_and_only_an_operator_changes_the
     }
 
     for (request, expected) in [
-        (format!("{call}?shardKey=ann"), 404),
+        (format!("{call}?shardKey=ann"), 400),
         (format!("{call}?shard_index=12"), 404),
         (format!("{call}?shard_index=first"), 400),
         (format!("{call}?shard_key=%f"), 400),

@@ -137,8 +137,8 @@ fn a_wrong_cookie_is_turned_away() {
     let write = |path: &Path, text: &str| std::fs::write(path, text).unwrap();
     let right = cluster.dir().join("right");
     let wrong = cluster.dir().join("wrong");
-    write(&right, "a secret that is long enough, of course\n");
-    write(&wrong, "another secret that is long enough, too\n");
+    write(&right, "a-secret-that-is-long-enough-of-course\n");
+    write(&wrong, "another-secret-that-is-long-enough-too\n");
     cluster.node_mut(0).flag(&["--cookie-file", right.to_str().unwrap()]);
     cluster.launch(0);
     cluster.wait_until_settled();

@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event as Sse, Sse as Stream};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use serde_json::json;
 use tumen::http::shapes::*;
 
 type Answer<T> = Result<Json<T>, (StatusCode, Json<ErrorBody>)>;
@@ -31,19 +32,79 @@ fn server(routes: Router<Arc<AtomicU32>>) -> SocketAddr {
 }
 
 fn healthy() -> Router<Arc<AtomicU32>> {
-    Router::new()
+    without_readiness().route("/ready", get(async || Json(Ready { ready: true })))
+}
+
+/// The further routes that `status` and `doctor` read, each with nothing to report.
+fn uneventful() -> Router<Arc<AtomicU32>> {
+    let tally = json!({ "status": "healthy", "total": 3, "healthy": 3, "degraded": 0, "critical": 0 });
+    let health = json!({
+        "status": "healthy", "reasons": [], "version": 12, "looked_ms_ago": 0, "interval_ms": 10_000,
+        "nodes": tally, "partitions": tally, "replicas": ReplicaHealth::default(),
+        "lag": { "status": "healthy", "entries": 0, "partition": null, "waiting": 0, "limit": 16_384 },
+        "balance": {
+            "status": "healthy", "judged": true, "primary_moves": 0, "copy_moves": 0,
+            "imbalance_primaries": 0, "imbalance_copies": 0, "zone_violations": 0,
+        },
+    });
+    let responses = [
+        ("/balance/children", json!({ "nodes": {}, "to_move": 0, "moved": 0 })),
+        ("/cluster/arbiter", json!({ "parts_refused": null })),
+        ("/cluster/effects/hold", json!({ "all": false, "held": false, "projections_released": false })),
+        ("/cluster/format", json!({ "format": 3, "newest": 3, "older_nodes": [], "advice": null })),
+        ("/cluster/indexes", json!({ "indexes": [] })),
+        (
+            "/cluster/limits",
+            json!({ "limits": [], "shedding": true, "shedding_off_for": [], "undeclared": [] }),
+        ),
+        ("/cluster/seeds", json!({ "unreached": [], "count": 0 })),
+        ("/cluster/set-aside", json!({ "entries": [], "unanswered": [] })),
+        ("/cluster/settings", json!({ "version": 12, "settings": [] })),
+        ("/cluster/storage", json!({ "nodes": {} })),
+        ("/cluster/views", json!({ "views": Vec::from_iter(cluster().nodes.iter().map(view)) })),
+        ("/health/cluster", health),
+        ("/moves", json!({ "catching_up": [] })),
+        ("/restore", json!({ "unfinished": null })),
+    ];
+
+    let mut routes = Router::new();
+    for (path, response) in responses {
+        routes = routes.route(path, get(Json(response)));
+    }
+    // The commands leave out what these routes don't know yet.
+    for path in ["/balance/load", "/cluster/lease", "/cluster/margin", "/cluster/projections"] {
+        let rejection =
+            (StatusCode::SERVICE_UNAVAILABLE, Json(ErrorBody::unchanged("not_ready", "not known yet")));
+        routes = routes.route(path, get(rejection));
+    }
+    routes
+}
+
+fn view(node: &Node) -> NodeView {
+    let Cluster { id, version, leader, nodes, .. } = cluster();
+    let mut view = NodeView::default();
+    view.name.clone_from(&node.name);
+    view.boot.clone_from(&node.boot);
+    view.cluster_id = id;
+    view.version = version;
+    view.leader = leader;
+    view.connected = nodes.into_iter().map(|other| other.name).filter(|name| *name != node.name).collect();
+    view
+}
+
+fn without_readiness() -> Router<Arc<AtomicU32>> {
+    uneventful()
         .route("/cluster", get(async || Json(cluster())))
-        .route("/ready", get(async || Json(Ready { ready: true })))
         .route("/invariants", get(async || Json(Invariants::default())))
         .route(
             "/config",
             get(async || {
-                Json(serde_json::json!({
+                Json(json!({
                     "name": "node-1", "partitions": 16, "replication": 3, "min_nodes": 1, "create": "auto",
                 }))
             }),
         )
-        .route("/partitions", get(async || Json(Partitions::new(vec![partition(0), partition(1)]))))
+        .route("/partitions", get(partitions))
         .route("/partitions/stats", get(async || Json(stats())))
         .route("/partitions/key", get(by_key))
         .route("/partitions/rebalance", post(rebalance))
@@ -95,6 +156,10 @@ fn stats() -> PartitionStats {
     }
 }
 
+async fn partitions(Query(query): Query<PartitionsQuery>) -> Json<Partitions> {
+    Json(Partitions::new(if query.lost { Vec::new() } else { vec![partition(0), partition(1)] }))
+}
+
 async fn by_key(Query(KeyQuery { key }): Query<KeyQuery>) -> Answer<Partition> {
     // The replica's name shows the test which key arrived.
     Ok(Json(Partition { replica_nodes: vec![key.unwrap_or_default()], ..partition(0) }))
@@ -112,9 +177,16 @@ async fn rebalance() -> Json<Rebalanced> {
     Json(Rebalanced { version: 13, moved: 4, lower_bound: 4, changed: true })
 }
 
-async fn drain(Path(name): Path<String>, Json(Drain { leave }): Json<Drain>) -> Answer<Draining> {
+fn drained() -> serde_json::Value {
+    json!({
+        "version": 14, "node": "node-3", "state": "left", "done": true, "leave": true, "primaries": 0, "replicas": 0,
+        "staying": 0, "moved": 11, "bytes_done": 0, "bytes_total": 0,
+    })
+}
+
+async fn drain(Path(name): Path<String>, Json(Drain { leave }): Json<Drain>) -> Answer<serde_json::Value> {
     if leave {
-        return Ok(Json(Draining { version: 14 }));
+        return Ok(Json(drained()));
     }
     let error =
         Error { code: "timeout".into(), message: format!("{name} is slow; ask again"), changed: None };
@@ -266,7 +338,8 @@ fn answers_are_tables_for_people() {
     assert_eq!(
         table("status"),
         "cluster     shop (00000000000000ff), mode sync\nsnapshot    version 12, term 3\nleader      node-2\n\
-         nodes       3 up\nvoters      2 (node-1, node-2)\npartitions  16 of 16 served\nthis node   ready\n"
+         nodes       3 up\nvoters      2 (node-1, node-2)\npartitions  16 of 16 served\nthis node   ready\n\
+         format      3\n"
     );
     let nodes = table("nodes");
     let nodes = words(&nodes);
@@ -299,7 +372,7 @@ fn answers_are_tables_for_people() {
     );
     assert_eq!(
         table("drain node-3 --leave"),
-        "version 14: node-3 hands over its replicas and then leaves the cluster\n"
+        "version 14: node-3 has left the cluster; 11 primaries and replicas moved; stop its process\n"
     );
     assert_eq!(table("doctor"), "no problems found\n");
 }
@@ -314,8 +387,15 @@ fn answers_are_json_for_programs_exactly_as_the_node_wrote_them() {
         line(serde_json::to_string(&Partitions::new(vec![partition(0), partition(1)])))
     );
     assert_eq!(json("stats"), line(serde_json::to_string(&stats())));
-    assert_eq!(json("rebalance"), "{\"version\":13,\"moved\":4,\"lower_bound\":4,\"changed\":true}\n");
-    assert_eq!(json("drain node-3 --leave"), "{\"version\":14}\n");
+    assert_eq!(
+        json("rebalance"),
+        concat!(
+            r#"{"version":13,"moved":4,"lower_bound":4,"changed":true,"#,
+            r#""children":{"nodes":{},"to_move":0,"moved":0}}"#,
+            "\n"
+        )
+    );
+    assert_eq!(json("drain node-3 --leave"), format!("{}\n", drained()));
     assert_eq!(json("doctor"), "{\"findings\":[]}\n");
     let status: serde_json::Value = serde_json::from_str(&json("status")).unwrap();
     assert_eq!((&status["version"], &status["ready"]), (&12.into(), &true.into()));
@@ -382,15 +462,13 @@ fn an_error_is_one_line_on_stderr() {
 #[test]
 fn a_node_that_is_not_ready_says_why() {
     let body = || ErrorBody::unchanged("not_ready", "no quorum");
-    let routes = Router::new()
-        .route("/cluster", get(async || Json(cluster())))
-        .route("/partitions/stats", get(async || Json(stats())))
+    let routes = without_readiness()
         .route("/ready", get(async move || (StatusCode::SERVICE_UNAVAILABLE, Json(body()))));
     let server = server(routes);
     let (code, out, _) = asked(server, "status");
-    assert!(code == 0 && out.ends_with("this node   not ready: no quorum\n"), "{out}");
+    assert!(code == 0 && out.contains("this node   not ready: no quorum\n"), "{out}");
     let (_, out, _) = asked(server, "status --json");
-    assert!(out.ends_with("\"ready\":false,\"not_ready_because\":\"no quorum\"}\n"), "{out}");
+    assert!(out.contains("\"ready\":false,\"not_ready_because\":\"no quorum\""), "{out}");
 }
 
 #[test]
@@ -398,7 +476,7 @@ fn the_token_is_shown_to_the_node_and_to_nobody_else() {
     let routes = Router::new().route(
         "/partitions/stats",
         get(async |headers: HeaderMap| match headers.get("authorization").map(|value| value.as_bytes()) {
-            Some(b"Bearer open sesame") => Ok(Json(stats())),
+            Some(b"Bearer open-sesame") => Ok(Json(stats())),
             _ => Err((StatusCode::UNAUTHORIZED, Json(ErrorBody::unchanged("unauthorized", "show a token")))),
         }),
     );
@@ -406,13 +484,16 @@ fn the_token_is_shown_to_the_node_and_to_nobody_else() {
     let http = format!("http://{server}");
     assert!(asked(server, "stats").2.starts_with("tumen: unauthorized: show a token"));
     let by_env =
-        tumen("stats").env("TUMEN_HTTP", &http).env("TUMEN_HTTP_TOKEN", "open sesame").output().unwrap();
+        tumen("stats").env("TUMEN_HTTP", &http).env("TUMEN_HTTP_TOKEN", "open-sesame").output().unwrap();
     assert_eq!(outcome(by_env).0, 0);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
-    fs::write(&file, "open sesame\n").unwrap();
+    fs::write(&file, "# Managed by a tool\nopen-sesame\n").unwrap();
     let by_file = tumen("stats --http-token-file").arg(&file).env("TUMEN_HTTP", &http).output().unwrap();
     assert_eq!(outcome(by_file).0, 0);
+    fs::write(&file, "#open-sesame\n").unwrap();
+    let commented = tumen("stats --http-token-file").arg(&file).env("TUMEN_HTTP", &http).output().unwrap();
+    assert!(outcome(commented).2.contains("contains no secret"));
     let missing = tumen("stats --http-token-file /nowhere/token").env("TUMEN_HTTP", &http).output().unwrap();
     assert!(outcome(missing).2.starts_with("tumen: --http-token-file /nowhere/token cannot be read: "));
 }

@@ -287,7 +287,7 @@ fn a_comment_opens_nothing_and_quotes_move_no_data() {
     const COMMENT: &str = "# Managed by a tool, do not edit";
     let mut cluster = Cluster::prepare(1, Options::default().alone());
     let file = cluster.dir().join("token");
-    std::fs::write(&file, format!("{COMMENT}\r\nthe token of this year\r\n")).unwrap();
+    std::fs::write(&file, format!("{COMMENT}\r\nthe-token-of-this-year\r\n")).unwrap();
     let data = cluster.dir().join("meant");
     let quoted = |path: &Path| format!("\"{}\"\r", path.display());
 

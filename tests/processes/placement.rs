@@ -136,7 +136,7 @@ fn the_flag_makes_a_caller_and_is_rejected_without_seeds_or_over_data() {
     let node = cluster.node_mut(0);
     node.forget_flags(&["--join"]);
     for (flags, refusal) in
-        [(["--caller", "true"], "never founds"), (["--join", &*seed], "has the data of a node")]
+        [(["--caller", "true"], "never bootstraps"), (["--join", &*seed], "has the data of a node")]
     {
         node.flag(&flags);
         node.launch();

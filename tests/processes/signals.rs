@@ -157,8 +157,8 @@ fn count(cluster: &Cluster, number: usize, text: &str) -> usize {
 
 #[test]
 fn a_cookie_is_replaced_node_by_node_without_a_lost_session() {
-    const OLD: &str = "the cookie of last year\n";
-    const NEW: &str = "the cookie of this year\n";
+    const OLD: &str = "the-cookie-of-last-year\n";
+    const NEW: &str = "the-cookie-of-this-year\n";
     let mut cluster = Cluster::prepare(3, Options::default().flags(&["--partitions", "16"]));
     let files: Vec<_> = (0..3).map(|number| cluster.dir().join(format!("cookie-{number}"))).collect();
     for (number, file) in files.iter().enumerate() {
@@ -194,7 +194,7 @@ fn a_cookie_is_replaced_node_by_node_without_a_lost_session() {
     // An invalid file changes nothing.
     write(&files[2], "\n");
     let (done, printed) = tumen(&cluster, 2, &["reload"]);
-    assert!(!done && printed.contains("is empty") && printed.contains("keeps its present"), "{printed}");
+    assert!(!done && printed.contains("no secret") && printed.contains("keeps its present"), "{printed}");
     write(&files[2], NEW);
     assert_eq!(
         tumen(&cluster, 2, &["reload"]),
@@ -234,7 +234,7 @@ fn lines(log: &str, target: &str) -> Vec<Json> {
 fn a_token_is_replaced_and_changes_and_rejections_leave_audit_lines() {
     let mut cluster = Cluster::prepare(1, Options::default().alone());
     let file = cluster.dir().join("token");
-    write(&file, "the token of last year");
+    write(&file, "the-token-of-last-year");
     cluster.node_mut(0).forget_flags(&["--log-filter"]);
     cluster.node_mut(0).flag(&["--http-token-file", file.to_str().unwrap()]);
     cluster.launch(0);
@@ -247,8 +247,8 @@ fn a_token_is_replaced_and_changes_and_rejections_leave_audit_lines() {
         let header = ("authorization", &*format!("Bearer {token}"));
         cluster.http.ask_with(method, &http, path, header, body).unwrap().status
     };
-    let old = "the token of last year";
-    let new = "the token of this year";
+    let old = "the-token-of-last-year";
+    let new = "the-token-of-this-year";
     assert_eq!([ask(new, "GET", "/cluster", ""), ask(old, "GET", "/cluster", "")], [401, 200]);
 
     // The command line first tries the new token, which the node does not know yet, and then the old one.

@@ -290,8 +290,5 @@ async fn nodes_stay_ready_while_they_take_over_the_replicas_of_another() {
     for number in 0..3 {
         assert_eq!(status(number, "GET /ready?replicas=all").await, 200);
     }
-    assert_eq!(
-        (status(0, "GET /ready?replicas=some").await, status(0, "GET /ready?probe=1").await),
-        (400, 200)
-    );
+    assert_eq!((status(0, "GET /ready?replicas=some").await, status(0, "GET /ready?_=1").await), (400, 200));
 }

@@ -105,7 +105,7 @@ async fn a_restore_ends_only_the_waits_for_entities_that_it_removes() {
     let clear = format!("POST /backup/kinds/tumen.entities/partition-0/clear?restore={id}");
     request(&cluster, 0, &clear, r#"{"after": ""}"#).await;
     sleep(10 * SECOND).await;
-    let upload = format!("POST /backup/kinds/tumen.entities?restore={id}&existing=replace");
+    let upload = format!("POST /backup/kinds/tumen.entities?restore={id}");
     request(&cluster, 0, &upload, &records).await;
     request(&cluster, 0, &format!("DELETE /restore?restore={id}"), "").await;
 

@@ -1,6 +1,7 @@
 //! HTTP client of the operator commands. Each failure is reported in one line.
 
 use std::io::{self, BufRead, BufReader};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen::config::{Address, Value, tokens_to_try};
+use sse_core::{MessageEvent, SseDecoder, SseEvent};
+use tumen::config::{Address, Secret, Value, read_secret_file};
 use tumen::http::shapes;
 use tumen::{https, text};
 use tumen_actors::transport::tls;
@@ -24,8 +26,8 @@ const STREAM_SILENCE: Duration = Duration::from_secs(45);
 /// Maximum length of a response in bytes: enough for 65,536 partitions with long node names.
 const RESPONSE_LEN_MAX: u64 = 256 << 20;
 
-/// Maximum length of a line in a stream of events, in bytes.
-const LINE_LEN_MAX: u64 = 1 << 20;
+/// Maximum length of an event in a stream, in bytes.
+const EVENT_LEN_MAX: NonZeroUsize = NonZeroUsize::new(1 << 20).expect("it is not zero");
 
 /// Options for the node to contact and for the output.
 #[derive(Clone, Debug, Args)]
@@ -106,9 +108,9 @@ pub(crate) enum CliError {
     /// The response does not come from a node of this version.
     #[error("unexpected response from {url}, which may run another version or another program: {reason}")]
     Unexpected { url: String, reason: String },
-    /// The token file could not be read.
-    #[error("--http-token-file {} {reason}", path.display())]
-    Token { path: PathBuf, reason: text::TextError },
+    /// The token, or its file, is unusable.
+    #[error("{0}")]
+    Token(String),
     /// No encrypted connection was established.
     #[error("{0}; nothing was sent")]
     Tls(String),
@@ -168,17 +170,8 @@ fn caveat(response: &Response<ureq::Body>) -> Option<&'static str> {
     }
 }
 
-/// A server-sent event.
-#[derive(Debug, Default)]
-pub(crate) struct StreamEvent {
-    pub(super) id: Option<String>,
-    /// Empty if it has none.
-    pub(super) name: String,
-    pub(super) data: String,
-}
-
 /// The events of a stream, until the connection closes.
-pub(super) type Events = Box<dyn Iterator<Item = Result<StreamEvent, CliError>>>;
+pub(super) type Events = Box<dyn Iterator<Item = Result<MessageEvent, CliError>>>;
 
 /// An additional header of a request.
 #[derive(Clone, Copy)]
@@ -224,7 +217,7 @@ impl Client {
         let mut client = Self { agent, base: args.http.clone(), token, timeout: args.timeout };
         // During a token rotation the node may accept only one of the tokens.
         for other in tokens {
-            if !client.is_token_refused() {
+            if !client.is_token_rejected() {
                 break;
             }
             client.token = Some(other);
@@ -264,7 +257,7 @@ impl Client {
         self.with_token(request).config().timeout_global(Some(self.timeout)).build()
     }
 
-    fn is_token_refused(&self) -> bool {
+    fn is_token_rejected(&self) -> bool {
         let request = self.prepare(self.agent.get(self.url("/cluster")));
         request.call().is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
     }
@@ -396,8 +389,12 @@ impl Client {
         let response = self.check_status(response, false)?;
         let body = response.into_body().into_with_config().limit(u64::MAX).reader();
         let url = self.base.clone();
-        let on_error = move |reason: String| CliError::NoResponse { url: url.clone(), reason, order: false };
-        Ok(Box::new(EventData { lines: BufReader::new(body), on_error }))
+        let no_response = move |err: io::Error| CliError::NoResponse {
+            url: url.clone(),
+            reason: err.to_string(),
+            order: false,
+        };
+        Ok(Box::new(decode_events(BufReader::new(body)).map(move |event| event.map_err(&no_response))))
     }
 
     /// Returns a long response as a stream.
@@ -530,64 +527,39 @@ impl Client {
 
 /// The `authorization` header values, from the file or the environment. A file may hold several tokens, one per line.
 fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
-    let text = match &args.http_token_file {
-        Some(path) => {
-            let reason = |reason| CliError::Token { path: path.clone(), reason };
-            Some(text::read_file(path).map_err(reason)?)
+    let variable = std::env::var("TUMEN_HTTP_TOKEN").ok().filter(|token| !token.is_empty());
+    let secret = match (&args.http_token_file, variable) {
+        (Some(path), _) => {
+            read_secret_file(path).map_err(|err| format!("--http-token-file {} {err}", path.display()))
         }
-        None => std::env::var("TUMEN_HTTP_TOKEN").ok().filter(|token| !token.is_empty()),
+        (None, Some(token)) => Secret::parse_input(&token).map_err(|err| format!("TUMEN_HTTP_TOKEN {err}")),
+        (None, None) => return Ok(Vec::new()),
     };
-    let text = text.unwrap_or_default();
-    Ok(tokens_to_try(&text).into_iter().map(|token| format!("Bearer {token}")).collect())
+    Ok(secret.map_err(CliError::Token)?.accepted().map(|token| format!("Bearer {}", token.trim())).collect())
 }
 
-/// Iterator over server-sent events.
-struct EventData<R, F> {
-    lines: BufReader<R>,
-    on_error: F,
-}
-
-impl<R: io::Read, F: Fn(String) -> CliError> Iterator for EventData<R, F> {
-    type Item = Result<StreamEvent, CliError>;
-
-    /// Joins the `data:` lines up to the empty line that terminates the event. Comments and unknown fields are skipped.
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut event = StreamEvent::default();
+/// Returns the server-sent events of a body. An event that the end of the body interrupts is dropped.
+fn decode_events(mut body: impl BufRead) -> impl Iterator<Item = io::Result<MessageEvent>> {
+    let mut decoder = SseDecoder::with_limit(EVENT_LEN_MAX);
+    std::iter::from_fn(move || {
         loop {
-            let mut line = Vec::new();
-            match io::Read::take(&mut self.lines, LINE_LEN_MAX).read_until(b'\n', &mut line) {
-                Ok(0) => return None,
-                Ok(_) if line.last() != Some(&b'\n') => {
-                    return Some(Err((self.on_error)(
-                        "a line of the event stream is truncated or too long".into(),
-                    )));
-                }
-                Ok(_) => {}
-                Err(err) => return Some(Err((self.on_error)(err.to_string()))),
-            }
-
-            let line = String::from_utf8_lossy(&line);
-            let line = line.trim_end_matches(['\r', '\n']);
-            let (field, text) = line.split_once(':').unwrap_or((line, ""));
-            let text = text.strip_prefix(' ').unwrap_or(text);
-            match field {
-                "" if line.is_empty() && !event.data.is_empty() => return Some(Ok(event)),
-                "" if line.is_empty() => event = StreamEvent::default(),
-                "id" => event.id = Some(text.to_owned()),
-                "event" => text.clone_into(&mut event.name),
-                "data" => {
-                    if !event.data.is_empty() {
-                        event.data.push('\n');
-                    }
-                    event.data.push_str(text);
-                    if event.data.len() as u64 > LINE_LEN_MAX {
-                        return Some(Err((self.on_error)("an event is too long".into())));
-                    }
-                }
-                _ => {}
+            let mut unread = match body.fill_buf() {
+                Ok([]) => return None,
+                Ok(bytes) => bytes,
+                Err(err) if err.kind() == io::ErrorKind::Interrupted => continue,
+                Err(err) => return Some(Err(err)),
+            };
+            let available = unread.len();
+            let decoded = decoder.next(&mut unread);
+            let used = available - unread.len();
+            body.consume(used);
+            match decoded {
+                Some(Ok(SseEvent::Message(event))) => return Some(Ok(event)),
+                Some(Ok(SseEvent::Retry(_))) | None => {}
+                Some(Err(_)) => return Some(Err(io::Error::other("an event is too long"))),
             }
         }
-    }
+    })
 }
 
 /// Percent-encodes a key or a name for a path or a query.
@@ -657,18 +629,16 @@ mod tests {
     #[test]
     fn events_are_read_as_they_are_sent() {
         let sent = ": hello\n\nevent: a\ndata: 1\n\ndata: 2\r\ndata:3\r\nid: 7\r\n\r\n\n\n:\ndata: left out";
-        let on_error = |reason: String| CliError::NoResponse { url: String::new(), reason, order: false };
-        let data = EventData { lines: BufReader::new(sent.as_bytes()), on_error };
-        let got: Vec<_> = data
-            .map(|one| {
-                one.map(|it| format!("{:?} {} {}", it.id, it.name, it.data))
-                    .map_err(|reason| reason.to_string())
-            })
-            .take(3)
-            .collect();
-        assert_eq!(got[..2], [Ok("None a 1".to_owned()), Ok("Some(\"7\")  2\n3".to_owned())]);
-        assert!(got[2].as_ref().is_err_and(|reason| reason.contains("truncated")));
-        let endless = EventData { lines: BufReader::new(io::repeat(b'x')), on_error };
-        assert!(endless.take(1).all(|one| one.is_err()));
+        let events = decode_events(BufReader::with_capacity(3, sent.as_bytes())).map(|event| {
+            let MessageEvent { last_event_id, event, data } = event.unwrap();
+            format!("{last_event_id:?} {event} {data}")
+        });
+        assert_eq!(Vec::from_iter(events), ["None a 1", "Some(\"7\") message 2\n3"]);
+    }
+
+    #[test]
+    fn an_endless_event_is_an_error() {
+        let endless = io::Read::chain(&b"data: "[..], io::repeat(b'x'));
+        assert!(decode_events(BufReader::new(endless)).next().unwrap().is_err());
     }
 }

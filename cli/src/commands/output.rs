@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::{ContentArrangement, Table, presets};
 
@@ -19,6 +20,13 @@ pub(super) fn print_line(what: impl Display) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{what}")?;
     out.flush()
+}
+
+/// Formats a time in UTC: `2027-01-05T19:30:00Z`.
+pub(super) fn time_text(unix_ms: u64) -> String {
+    // The format ends with the year 9999.
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Prints a response: as text for people, or as the node's JSON for programs.

@@ -41,7 +41,7 @@ pub(crate) async fn page(
 ) -> Result<Json<KvPage>, ErrorResponse> {
     let Path(name) = name.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let partition = user_partition(&app.node, &name)?;
-    let after = query::bytes(&uri, "after")?;
+    let after = query::bytes(&uri, "after");
     let mut gaps = Gaps::default();
     let page = if query::flag(&uri, "gaps")? {
         app.node.kv_data().scan_readable(partition.id, after.unwrap_or_default(), &mut gaps).await?

@@ -169,7 +169,7 @@ async fn compare_and_set(
 /// Returns the key, which is the path after the prefix. `%XX` is decoded.
 fn key(uri: &Uri) -> Result<String, ErrorResponse> {
     let encoded = uri.path().strip_prefix(PREFIX).unwrap_or_default();
-    let bytes = query::percent_decoded(encoded.as_bytes(), false).ok_or_else(|| {
+    let bytes = query::percent_decoded(encoded.as_bytes()).ok_or_else(|| {
         ErrorResponse::bad_request("the key contains a % without two hexadecimal digits after it")
     })?;
     String::from_utf8(bytes.to_vec()).map_err(|_| ErrorResponse::bad_request("the key must be UTF-8 text"))

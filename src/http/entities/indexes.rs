@@ -1,13 +1,12 @@
 //! `GET /indexes/{kind}/{index}` looks entities up, and `…/query/{query}` adds their replies. `/cluster/indexes` reports and verifies the indexes.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
-use std::str::FromStr;
 
 use axum::extract::{Request, State};
 use axum::http::Uri;
 use axum::response::Response;
 use axum::{Json, Router};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::Reply;
@@ -24,7 +23,7 @@ use crate::json::JsonRoute;
 use crate::node::Node;
 
 /// The parameters of a lookup besides its [`values`].
-#[derive(Default)]
+#[derive(Deserialize)]
 struct Parameters {
     prefix: Option<String>,
     from: Option<String>,
@@ -74,7 +73,7 @@ async fn page_with_replies(
     mut request: Request,
 ) -> Result<Response, ErrorResponse> {
     let route = find_query(&app.node, request.uri())?;
-    let mut parameters = Parameters::of(request.uri())?;
+    let mut parameters: Parameters = query::fields(request.uri())?;
     let query = encode_query(route, &parameters.arguments.take().unwrap_or_default())?;
     let lookup = lookup_with(&app.node, request.uri(), parameters)?;
 
@@ -100,7 +99,7 @@ async fn page_with_replies(
 }
 
 fn lookup(node: &Node, uri: &Uri) -> Result<Lookup<Value>, ErrorResponse> {
-    lookup_with(node, uri, Parameters::of(uri)?)
+    lookup_with(node, uri, query::fields(uri)?)
 }
 
 fn lookup_with(node: &Node, uri: &Uri, parameters: Parameters) -> Result<Lookup<Value>, ErrorResponse> {
@@ -127,8 +126,7 @@ pub(crate) fn values(uri: &Uri) -> Result<Vec<Option<String>>, ErrorResponse> {
     };
     let mut values = Vec::new();
     let mut places = BTreeSet::new();
-    for query::Parameter { name, encoded, .. } in query::all(uri) {
-        let text = query::decoded_lossy(encoded);
+    for (name, text) in query::all(uri)? {
         if name == "value" {
             values.push(Some(text));
         } else if name == "none" && !text.parse().is_ok_and(|place: usize| places.insert(place)) {
@@ -190,44 +188,4 @@ fn for_client(error: Error, request: &Request) -> Error {
         }
         other => other,
     }
-}
-
-impl Parameters {
-    /// Rejects each unknown word, because it may be a condition, and a lookup that ignores a condition finds too much.
-    fn of(uri: &Uri) -> Result<Self, ErrorResponse> {
-        let mut all = Self::default();
-        for query::Parameter { name, encoded, .. } in query::all(uri) {
-            let text = query::decoded_lossy(encoded);
-            match name.as_str() {
-                "value" | "none" => {}
-                "arguments" => set_once(&mut all.arguments, &name, &text)?,
-                "prefix" => set_once(&mut all.prefix, &name, &text)?,
-                "from" => set_once(&mut all.from, &name, &text)?,
-                "to" => set_once(&mut all.to, &name, &text)?,
-                "after" => set_once(&mut all.after, &name, &text)?,
-                "limit" => set_once(&mut all.limit, &name, text.trim_start())?,
-                "descending" => set_once(&mut all.descending, &name, &text)?,
-                _ if !name.starts_with(char::is_alphabetic) => {}
-                _ => {
-                    return Err(ErrorResponse::bad_request(format!(
-                        "a lookup has no parameter {name:?}; use value, none, prefix, from, to, after, limit, descending or arguments"
-                    )));
-                }
-            }
-        }
-        Ok(all)
-    }
-}
-
-fn set_once<T: FromStr<Err: Display>>(
-    place: &mut Option<T>,
-    name: &str,
-    text: &str,
-) -> Result<(), ErrorResponse> {
-    if place.is_some() {
-        return Err(ErrorResponse::bad_request(format!("the parameter {name} is given twice")));
-    }
-    let invalid = |reason| ErrorResponse::bad_request(format!("the parameter {name} is invalid: {reason}"));
-    *place = Some(text.parse::<T>().map_err(invalid)?);
-    Ok(())
 }

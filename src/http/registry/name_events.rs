@@ -23,7 +23,7 @@ pub(crate) struct NameSubscription {
 /// Returns the prefix of the requested names, if any are requested: `?names=true&prefix=P`.
 pub(crate) fn requested_prefix(uri: &Uri) -> Result<Option<Bytes>, ErrorResponse> {
     let names = query::flag(uri, "names")?;
-    let prefix = query::bytes(uri, "prefix")?;
+    let prefix = query::bytes(uri, "prefix");
     if prefix.is_some() && !names {
         return Err(ErrorResponse::bad_request("prefix requires names=true"));
     }

@@ -120,12 +120,12 @@ pub(crate) fn list_query(uri: &Uri) -> Result<(Bytes, usize), ErrorResponse> {
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(ErrorResponse::bad_request(format!("limit must be {expected}")));
     }
-    Ok((query::bytes(uri, "prefix")?.unwrap_or_default(), limit))
+    Ok((query::bytes(uri, "prefix").unwrap_or_default(), limit))
 }
 
 /// Decodes a name in a path.
 pub(crate) fn decode_bytes(encoded: &str) -> Result<Bytes, ErrorResponse> {
-    query::percent_decoded(encoded.as_bytes(), false).ok_or_else(|| {
+    query::percent_decoded(encoded.as_bytes()).ok_or_else(|| {
         ErrorResponse::bad_request("the name contains a % without two hexadecimal digits after it")
     })
 }

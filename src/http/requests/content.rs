@@ -59,8 +59,8 @@ mod tests {
         for taken in ["", "identity", "Identity, identity"] {
             assert_eq!(status(Method::PUT, CONTENT_ENCODING, taken), None, "{taken}");
         }
-        for refused in ["gzip", "identity, br", "x"] {
-            assert_eq!(status(Method::POST, CONTENT_ENCODING, refused), Some(415), "{refused}");
+        for rejected in ["gzip", "identity, br", "x"] {
+            assert_eq!(status(Method::POST, CONTENT_ENCODING, rejected), Some(415), "{rejected}");
         }
         assert_eq!(check_headers(&Method::PUT, &HeaderMap::new()).map(drop), None);
     }

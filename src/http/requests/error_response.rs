@@ -103,7 +103,7 @@ impl ErrorResponse {
 
     /// Names the receiver of a call that was shed because of load. An error that the receiver's handler has passed on
     /// names its own actor.
-    pub(crate) fn refused_by(mut self, receiver: impl FnOnce() -> ActorName) -> Self {
+    pub(crate) fn rejected_by(mut self, receiver: impl FnOnce() -> ActorName) -> Self {
         let error = &mut self.body.error;
         if matches!(&*error.code, "overloaded" | "queue_full") && self.cause.is_none() && self.typed.is_none()
         {
@@ -225,7 +225,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Name(NameFailure::Refused(Refused::NotFound(_)) | NameFailure::NoSuchActor) => {
             StatusCode::NOT_FOUND
         }
-        Error::Name(NameFailure::Refused(refused)) => match refused {
+        Error::Name(NameFailure::Refused(rejection)) => match rejection {
             Refused::AlreadyRegistered { .. } | Refused::NotTheHolder { .. } => StatusCode::CONFLICT,
             Refused::TooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Refused::NotFound(_) => StatusCode::NOT_FOUND,

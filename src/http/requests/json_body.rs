@@ -42,7 +42,7 @@ pub(crate) fn without_mark(bytes: Bytes) -> Result<Bytes, text::TextError> {
     if bytes.first().is_none_or(u8::is_ascii) {
         return Ok(bytes);
     }
-    text::decode(bytes.into()).map(Bytes::from)
+    Ok(text::decode(&bytes)?.into_owned().into())
 }
 
 /// The body of an order.

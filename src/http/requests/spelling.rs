@@ -1,4 +1,4 @@
-//! Decides whether the name of a parameter or field looks like a real one.
+//! Decides whether the name of a field in a JSON body looks like a real one.
 
 /// What clients write in place of the ending `_ms`.
 const UNITS: &str = "ns nanos us micros ms msec msecs milli millis milliseconds inms s sec secs second seconds inseconds \
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
     use crate::http::operations::OPERATIONS;
 
-    /// An older node would reject a new name that looks like one of its own.
+    /// A node of the previous version would reject a new field that looks like one of its own.
     #[test]
     fn no_two_names_of_a_route_look_alike() {
         for operation in OPERATIONS.iter() {

@@ -75,8 +75,7 @@ async fn answer_on(
     let may_change = request.extensions().get::<MayChange>().is_some();
 
     let (json, permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
-    let json =
-        text::decode(json.into()).map_err(|err| ErrorResponse::bad_request(format!("the message {err}")))?;
+    let json = text::decode(&json).map_err(|err| ErrorResponse::bad_request(format!("the message {err}")))?;
     let encoding = match route.receiver {
         Receiver::Worker | Receiver::Child => app.node.runtime().encoding(),
         Receiver::EntityHandler | Receiver::EntityQuery => Encoding::Named,
@@ -99,13 +98,13 @@ async fn answer_on(
         let response =
             reply.map_err(ErrorResponse::from).and_then(|reply| respond(route, reply, encoding, stream));
         let receiver = || child_messages::receiver(&app.node, route.kind, &key, shard.as_ref());
-        return response.map_err(|error| error.refused_by(receiver));
+        return response.map_err(|error| error.rejected_by(receiver));
     }
 
     let mut keyed =
         options.idempotency_key.map(|_| (route.read_content)(route.receiver, &body, encoding)).transpose()?;
     if let Some(keyed) = &mut keyed {
-        keyed.source = Some(json.into());
+        keyed.source = Some(json.into_owned().into());
     }
     let Address { id: message, moved } =
         app.node.message_sender().message_address(route.message_name, encoding);
@@ -182,7 +181,7 @@ async fn answer_on(
     check_understood(condition, &reply)?;
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
     let response = respond(route, reply, encoding, stream);
-    Ok(with_event_id(response.map_err(|error| error.refused_by(|| receiver(app, route, key)))?, last_event))
+    Ok(with_event_id(response.map_err(|error| error.rejected_by(|| receiver(app, route, key)))?, last_event))
 }
 
 /// Names the worker or entity to which a call goes.
@@ -265,8 +264,8 @@ pub(crate) fn borrow_segment(uri: &Uri, nth: usize) -> Result<Cow<'_, str>, Erro
     if !encoded.contains('%') {
         return Ok(Cow::Borrowed(encoded));
     }
-    let text = query::percent_decoded(encoded.as_bytes(), false)
-        .and_then(|bytes| String::from_utf8(bytes.into()).ok());
+    let text =
+        query::percent_decoded(encoded.as_bytes()).and_then(|bytes| String::from_utf8(bytes.into()).ok());
     text.map(Cow::Owned).ok_or_else(|| {
         ErrorResponse::bad_request("the path must be UTF-8, with two hexadecimal digits after each %")
     })

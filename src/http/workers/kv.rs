@@ -234,7 +234,7 @@ fn key_in_path(app: &AppState, uri: &Uri) -> Result<Bytes, ErrorResponse> {
         return Err(ErrorResponse::not_found("this node does not host kv; add .kv() to its builder"));
     }
     let encoded = uri.path().strip_prefix(PREFIX).unwrap_or_default();
-    let key = percent_decoded(encoded.as_bytes(), false);
+    let key = percent_decoded(encoded.as_bytes());
     let key = key.ok_or_else(|| {
         ErrorResponse::bad_request("the key contains a % without two hexadecimal digits after it")
     })?;

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::clients::leader_first;
 
-const FIRST_COOKIE: &str = "the cookie of the first cluster";
-const OTHER_COOKIE: &str = "the cookie of the other cluster";
+const FIRST_COOKIE: &str = "the-cookie-of-the-first-cluster";
+const OTHER_COOKIE: &str = "the-cookie-of-the-other-cluster";
 
 /// The way to a store. A test can slow it down, or lead it to another store.
 #[derive(Clone, Default)]

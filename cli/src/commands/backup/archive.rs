@@ -80,7 +80,7 @@ pub(crate) struct Manifest {
     /// `true` if it has only rows that the cluster has lost, so that the cluster's messages stay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) keeps_messages: bool,
-    /// `true` if the cluster had nodes that derive the ids of effects differently, although the command was newer.
+    /// No longer written. See [`has_older_effect_ids`](crate::migrations::has_older_effect_ids).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_nodes_before_0_1_13: bool,
 }
@@ -89,12 +89,6 @@ impl Manifest {
     /// The name by which a second attempt recognises its restore.
     pub(crate) fn name(&self) -> String {
         format!("{}@{}", self.id, self.begun_at_ms)
-    }
-
-    /// Returns whether the work in the backup can run again under other ids than it had in the backup's cluster.
-    pub(crate) fn has_older_effect_ids(&self) -> bool {
-        let version: Vec<u64> = self.tumen.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-        self.has_nodes_before_0_1_13 || version[..] < [0, 1, 13][..]
     }
 
     /// Time since the backup began.
@@ -145,7 +139,7 @@ fn is_intact(mut fields: serde_json::Value) -> bool {
         return checksum == checksum_of(fields);
     }
 
-    // Earlier versions wrote no checksum, and users add fields. But no field may be a checksum with a damaged name.
+    // Users remove the checksum when they edit the file, and add fields. But no field may be a checksum with a damaged name.
     !named.iter().any(|(name, value)| {
         let mut others = named.clone();
         others.remove(name);
@@ -191,10 +185,9 @@ pub(crate) fn file_error(path: &Path) -> impl Fn(io::Error) -> CliError {
 const RESTIC_SCHEMES: [&str; 8] = ["azure", "b2", "gs", "rclone", "rest", "s3", "sftp", "swift"];
 
 /// A URL would be taken for a local folder with a colon in its name.
-fn refuse_url(dir: &Path) -> Result<(), CliError> {
+fn reject_url(dir: &Path) -> Result<(), CliError> {
     let text = dir.to_string_lossy();
-    let is_scheme =
-        |scheme: &str| scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
+    let is_scheme = |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
     let is_url = text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
         || text.split_once(':').is_some_and(|(scheme, _)| RESTIC_SCHEMES.contains(&scheme));
     if !is_url {
@@ -219,7 +212,7 @@ impl NewArchive {
     /// # Errors
     /// The directory cannot be created, or it is not empty.
     pub(crate) fn new(dir: &Path) -> Result<Self, CliError> {
-        refuse_url(dir)?;
+        reject_url(dir)?;
         let created_dir = !dir.exists();
         // The umask decides, because another user's program may upload the backup.
         durable::create_dir_all(dir, 0o777).map_err(file_error(dir))?;
@@ -370,15 +363,15 @@ impl Archive {
     /// # Errors
     /// The directory holds no complete backup, or one of a newer format.
     pub(crate) fn open(dir: &Path) -> Result<Self, CliError> {
-        refuse_url(dir)?;
+        reject_url(dir)?;
         let path = dir.join(if dir.join(INCOMPLETE).exists() { INCOMPLETE } else { MANIFEST });
-        let refused = |reason: String| CliError::File { path: path.clone(), reason };
+        let invalid = |reason: String| CliError::File { path: path.clone(), reason };
         let text = text::read_file(&path).map_err(|reason| match reason {
             TextError::Unreadable(reason) if reason.kind() == io::ErrorKind::NotFound => {
-                refused("this file does not exist, so the directory contains no complete backup".into())
+                invalid("this file does not exist, so the directory contains no complete backup".into())
             }
-            TextError::Unreadable(reason) => refused(reason.to_string()),
-            reason => refused(format!("this file does not describe a backup: it {reason}")),
+            TextError::Unreadable(reason) => invalid(reason.to_string()),
+            reason => invalid(format!("this file does not describe a backup: it {reason}")),
         })?;
 
         #[derive(Deserialize)]
@@ -386,10 +379,10 @@ impl Archive {
             format: u32,
         }
         let unreadable =
-            |reason: serde_json::Error| refused(format!("this file does not describe a backup: {reason}"));
+            |reason: serde_json::Error| invalid(format!("this file does not describe a backup: {reason}"));
         let Format { format } = serde_json::from_str(&text).map_err(unreadable)?;
         if format > FORMAT {
-            return Err(refused(format!(
+            return Err(invalid(format!(
                 "the backup has format {format}, but this version of tumen reads formats up to {FORMAT}; use a newer version"
             )));
         }
@@ -397,13 +390,13 @@ impl Archive {
         let manifest: Manifest = serde_json::from_str(&text).map_err(unreadable)?;
         for FileInfo { name, .. } in &manifest.files {
             if Path::new(name).file_name().is_none_or(|last| last != name.as_str()) {
-                return Err(refused(format!("{name:?} is not the name of a file in this directory")));
+                return Err(invalid(format!("{name:?} is not the name of a file in this directory")));
             }
         }
         if !is_intact(serde_json::from_str(&text).map_err(unreadable)?) {
             let reason = "this file is damaged; nothing was changed. Use another copy of the backup. If you have edited the file, \
                 remove its field \"checksum\"";
-            return Err(refused(reason.into()));
+            return Err(invalid(reason.into()));
         }
         Ok(Self { dir: dir.to_owned(), manifest })
     }
@@ -608,17 +601,6 @@ mod tests {
         fields["uploaded_by"] = "the nightly job".into();
         fs::write(dir.path().join(MANIFEST), fields.to_string()).unwrap();
         assert_eq!(Archive::open(dir.path()).unwrap().manifest, Manifest::default());
-    }
-
-    #[test]
-    fn effects_have_older_ids_if_the_command_or_a_node_was_older() {
-        let written_by = |version: &str| Manifest { tumen: version.into(), ..Manifest::default() };
-        for (version, is_older) in
-            [("0.1.2", true), ("0.1.12", true), ("0.1.13", false), ("0.2.0-rc1", false)]
-        {
-            assert_eq!(written_by(version).has_older_effect_ids(), is_older, "{version}");
-        }
-        assert!(Manifest { has_nodes_before_0_1_13: true, ..written_by("0.1.14") }.has_older_effect_ids());
     }
 
     #[test]

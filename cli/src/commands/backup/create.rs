@@ -1,7 +1,7 @@
 //! `tumen backup`: writes all data of a cluster into a directory.
 //!
 //! ```text
-//! GET /backup ─▶ a cut ─▶ partitions in parallel ─▶ lines ─▶ gzip ─▶ one file per kind ─▶ backup.json
+//! GET /backup ─▶ a consistent snapshot ─▶ partitions in parallel ─▶ lines ─▶ gzip ─▶ one file per kind ─▶ backup.json
 //! ```
 
 mod reading;
@@ -15,8 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 use tumen::http::shapes::{
-    BackupContents, BackupSettings, CompleteBackup, LastBackup, MissingData, RestoreSupport,
-    UnregisteredKinds,
+    BackupContents, BackupSettings, CompleteBackup, LastBackup, MissingData, UnregisteredKinds,
 };
 
 use self::reading::{Reader, Target};
@@ -82,19 +81,16 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     }
 
     let settings = client.get::<BackupSettings>("/backup")?.value.settings;
-    let support = client.get::<RestoreSupport>("/backup")?.value;
-    // A node of 0.1.13 reports only the second fact, which implies the first.
-    let has_nodes_before_0_1_13 = !support.has_present_effect_ids && !support.can_restore_entity;
     let manifest = create(&args.dir, args.common.json, |archive| {
         let mut written = write_with_retries(client, args, contents, archive)?;
         add_unregistered(client, &mut written)?;
-        Ok(Manifest { settings, has_nodes_before_0_1_13, ..written })
+        Ok(Manifest { settings, ..written })
     })?;
 
     if !manifest.is_one_moment {
         eprintln!(
-            "warning: this backup is NOT a consistent snapshot, and has no idempotency keys, because the cluster has nodes \
-             older than 0.1.12 or an older data format. Stop your writers before a backup, or finish the upgrade"
+            "warning: this backup is NOT a consistent snapshot, and has no idempotency keys, because the cluster has an \
+             older data format. Stop your writers before a backup, or run `tumen cluster upgrade`"
         );
     }
     if !args.record_later
@@ -200,18 +196,13 @@ fn check(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     Ok(print_line(format_args!("{}: all files are whole{noted}", args.dir.display()))?)
 }
 
-/// Tells the cluster that it has this backup. Nodes of older versions keep no such note.
+/// Tells the cluster that it has this backup.
 fn record(client: &Client, manifest: &Manifest) -> Result<(), CliError> {
     let complete = CompleteBackup::new(manifest.id.clone(), manifest.age().as_millis() as u64);
-    match client.put_order("/backup/last", &complete) {
-        Err(CliError::Rejected(reason)) if ["not_found", "method_not_allowed"].contains(&&*reason.code) => {
-            Ok(())
-        }
-        noted => noted,
-    }
+    client.put_order("/backup/last", &complete)
 }
 
-/// Age of the cluster's last complete backup, in milliseconds. Nodes of older versions don't know it.
+/// Age of the cluster's last complete backup, in milliseconds.
 pub(crate) fn age_ms(client: &Client) -> Option<u64> {
     client.get::<LastBackup>("/backup/last").ok()?.value.age_ms
 }
@@ -268,16 +259,9 @@ pub(crate) fn create(
     Ok(manifest)
 }
 
-/// Returns the kinds and subjects that the cluster can back up. Fails on a node of a version without backups.
+/// Returns the kinds and subjects that the cluster can back up.
 pub(crate) fn contents(client: &Client) -> Result<BackupContents, CliError> {
-    match client.get::<BackupContents>("/backup") {
-        Ok(contents) => Ok(contents.value),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Err(CliError::Backup(format!(
-            "the node at {} runs an older version, which has no backups; update all nodes first",
-            client.base()
-        ))),
-        Err(err) => Err(err),
-    }
+    Ok(client.get("/backup")?.value)
 }
 
 /// Rejects unknown names in `--without`, so that a misspelt one is not ignored.
@@ -353,7 +337,7 @@ fn write(
     let mut files = Vec::new();
     for Target { name, is_kind, file } in targets {
         if name == KEYS && !is_kind && !is_one_moment {
-            // Older versions can restore such a backup, and know no such file.
+            // The format of such a backup has no keys.
             file.remove()?;
         } else if is_kind {
             files.push(FileInfo { kind: Some(name.to_owned()), ..file.finish()? });

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_that_a_failover_has_lost_is_no_gap() {
+    fn a_snapshot_that_a_failover_has_lost_is_no_gap() {
         let message =
             after_doubt(RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST)).to_string();
         let body = serde_json::json!({ "code": "worker_failed", "message": message });

@@ -22,9 +22,10 @@ use clap::Args;
 use indicatif::{HumanCount, ProgressBar};
 use parking_lot::Mutex;
 use serde::Serialize;
-use tumen::MessageBacklog;
+use tumen::admin::MessageBacklog;
 use tumen::http::shapes::{
-    BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored, UnfinishedRestore,
+    BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, RestoreSupport, Restored,
+    UnfinishedRestore,
 };
 use tumen_core::cluster::backup::restore::AWAITED;
 use tumen_core::entities::WORKER_KIND;
@@ -40,6 +41,7 @@ use crate::commands::confirmation::Consent;
 use crate::commands::entities::effects;
 use crate::commands::interrupt::on_interrupt;
 use crate::commands::output::{print_error, print_line};
+use crate::migrations::{OLDER_EFFECT_IDS, has_older_effect_ids};
 
 /// Maximum time to retry while a node is overloaded.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,10 +49,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_WITHIN: Duration = Duration::from_secs(3600);
 /// Pause between two retries.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-const OLDER_EFFECT_IDS: &str = "this backup is from before 0.1.13, which derives the ids of effects differently. An effect that \
-    has run since the backup can run again under a NEW id, so that a payment provider, for example, charges twice. Pause the \
-    effects with `tumen effects hold` or --hold-effects, and check them before you release them";
 
 /// Options of `tumen restore`.
 #[derive(Debug, Args)]
@@ -162,10 +160,11 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_without(&args.without, &Vec::from_iter(known))?;
 
     archive.check_all()?;
+    check_data_format(client)?;
     if args.entity.is_some() || !args.partition.is_empty() {
         check_not_awaited(client)?;
     }
-    if archive.manifest.has_older_effect_ids() && files.iter().any(has_entities) {
+    if has_older_effect_ids(&archive.manifest) && files.iter().any(has_entities) {
         eprintln!("warning: {OLDER_EFFECT_IDS}");
     }
     if let Some(id) = &args.entity {
@@ -180,16 +179,6 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_kinds(client, &hosted, &files)?;
 
     let scope = Scope::new(client, args)?;
-    if archive.manifest.is_one_moment && !scope.has_cuts {
-        let reason = "this backup needs 0.1.12 on all nodes, and the present data format. Nothing was changed. Upgrade first";
-        return Err(CliError::Backup(reason.into()));
-    }
-    if (args.replace || args.overwrite) && !scope.has_cuts {
-        eprintln!(
-            "warning: some nodes are older than 0.1.12, so the idempotency keys are not deleted. A request that reuses a key from \
-             after the backup gets its previous reply, and changes nothing. Finish the upgrade first if you can"
-        );
-    }
     let differences = settings::differences(client, &archive.manifest)?;
     differences.iter().for_each(|difference| eprintln!("warning: {difference}"));
     if !args.weaker_mode {
@@ -240,12 +229,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     confirm(args, replacement.as_ref())?;
     if args.hold_effects {
-        effects::hold(client, scope.has_cuts)?;
-        if !scope.has_cuts {
-            eprintln!(
-                "warning: nodes before 0.1.12 hold only effects; schedules, timers and tasks run after the restore"
-            );
-        }
+        effects::hold(client, true)?;
     }
 
     let counts = FileResults::default();
@@ -259,7 +243,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         if let Some(replacement) = replacement
             && unfinished.stage == RestoreStage::Data
         {
-            if scope.is_whole() {
+            if scope.is_whole {
                 abandoning::note_missing(client, unfinished.id, &unfinished.source, &files)?;
             }
             replacement.delete(&scope, unfinished.id)?;
@@ -302,9 +286,18 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     Ok(print_line(format_args!("{dir}: restored {} in {seconds:.1} s", written_text(&counts)))?)
 }
 
-/// The place of a backup, as health and status show it.
+/// The location of a backup, as health and status show it.
 fn source_of(archive: &Archive) -> String {
     std::path::absolute(&archive.dir).unwrap_or_else(|_| archive.dir.clone()).display().to_string()
+}
+
+/// Rejects a cluster of 0.1.14 in data format 2, which can neither restore idempotency keys nor restart its actors.
+fn check_data_format(client: &Client) -> Result<(), CliError> {
+    if client.get::<RestoreSupport>("/backup")?.value.has_cuts {
+        return Ok(());
+    }
+    let reason = "a restore needs data format 3. Nothing was changed. Run `tumen cluster upgrade` first";
+    Err(CliError::Backup(reason.into()))
 }
 
 /// Rejects a backup with gaps, unless the operator accepts them.
@@ -335,13 +328,11 @@ fn check_records(
     scope: &Scope,
     args: &RestoreArgs,
 ) -> Result<(), CliError> {
-    // A node before 0.1.6 would ignore the parameter, and write the records.
-    let is_checked =
-        |file: &FileInfo| scope.can_check && file.kind.is_some() && !(args.unreadable && has_entities(file));
+    let is_checked = |file: &FileInfo| file.kind.is_some() && !(args.unreadable && has_entities(file));
     let files = files.iter().filter(|file| file.is_state || is_checked(file));
     let checking = bar(files.clone().map(|file| file.records).sum(), "checking {bar:30} {pos}/{len} records");
     for file in files {
-        let path = format!("{}?check=true{}", path(file), scope.query());
+        let path = format!("{}?check=true{}", path(file), scope.query_for(file));
         send(client, archive, file, &path, |_, records| checking.inc(records)).map_err(|reason| {
             let advice = if has_entities(file) {
                 ". Deploy a program that can read it, or add --unreadable"
@@ -383,14 +374,9 @@ fn interrupted_text(counts: &FileResults, replaces: bool) -> String {
     )
 }
 
-/// Returns the unfinished restore. Nodes of older versions have none.
+/// Returns the unfinished restore.
 pub(crate) fn unfinished(client: &Client) -> Result<Option<UnfinishedRestore>, CliError> {
-    match client.get::<RestoreStatus>("/restore") {
-        Ok(status) => Ok(status.value.unfinished),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(None),
-        Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<RestoreStatus>("/restore")?.value.unfinished)
 }
 
 /// The end of any restore starts the application, and that of a part would start it without the rest.
@@ -420,10 +406,10 @@ fn unknown_kinds<'a>(client: &Client, kinds: &'a BTreeSet<String>) -> Result<Vec
 /// Returns whether this command continues an unfinished restore.
 ///
 /// # Errors
-/// The node cannot pause for a restore, or the restore of another backup is unfinished.
+/// The restore of another backup is unfinished.
 fn check_unfinished(client: &Client, begin: &BeginRestore, args: &RestoreArgs) -> Result<bool, CliError> {
-    match client.get::<RestoreStatus>("/restore").map(|status| status.value.unfinished) {
-        Ok(Some(other)) if other.backup != begin.backup && other.source != AWAITED && !begin.overwrite => {
+    match unfinished(client)? {
+        Some(other) if other.backup != begin.backup && other.source != AWAITED && !begin.overwrite => {
             // --overwrite can't be combined with --entity, and would roll back every entity.
             let overwrite = if args.entity.is_some() {
                 ""
@@ -436,12 +422,7 @@ fn check_unfinished(client: &Client, begin: &BeginRestore, args: &RestoreArgs) -
                 other.source
             )))
         }
-        Ok(unfinished) => Ok(unfinished.is_some()),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Err(CliError::Backup(format!(
-            "the node at {} runs a release before 0.1.2, whose application would run on half-restored data. Nothing was changed. Upgrade all nodes first",
-            client.base()
-        ))),
-        Err(err) => Err(err),
+        unfinished => Ok(unfinished.is_some()),
     }
 }
 
@@ -474,7 +455,7 @@ fn write_files(
     let writing =
         bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
     let note_missing = |unfinished: &UnfinishedRestore, files: &[&FileInfo]| {
-        if scope.is_whole() {
+        if scope.is_whole {
             abandoning::note_missing(client, unfinished.id, &unfinished.source, files)
         } else {
             Ok(())
@@ -483,17 +464,13 @@ fn write_files(
 
     if unfinished.stage == RestoreStage::Data {
         if data.iter().any(|file| has_entities(file)) && !archive.manifest.keeps_messages {
-            match client.delete(&format!("/backup/messages?restore={}{}", unfinished.id, scope.query())) {
-                // A node of an older version has no messages.
-                Err(CliError::Rejected(reason)) if reason.code == "method_not_allowed" => {}
-                dropped => dropped?,
-            }
+            client.delete(&format!("/backup/messages?restore={}{}", unfinished.id, scope.query()))?;
         }
         for (at, file) in data.iter().enumerate() {
             note_missing(&unfinished, &[&data[at..], &children].concat())?;
             restore(client, archive, file, scope, &unfinished, counts, &writing)?;
         }
-        if scope.is_whole() {
+        if scope.is_whole {
             note_missing(&unfinished, &children)?;
             client
                 .waiting_at_least(RESTART_WITHIN)
@@ -516,14 +493,14 @@ fn has_entities(file: &FileInfo) -> bool {
 
 /// Checks that no entity of the cluster has sent a message. A message could be in flight when the restore begins.
 fn check_no_messages(client: &Client) -> Result<(), CliError> {
-    match client.get::<MessageBacklog>("/cluster/messages").map(|backlog| backlog.value) {
-        Ok(MessageBacklog { is_used: true, waiting, delayed, dead, .. }) => Err(CliError::Backup(format!(
-            "the entities of this cluster send messages ({waiting} wait, {delayed} are delayed, {dead} are dead letters), which \
-             would count twice for restored entities. Nothing was changed. --drop-messages replaces them by those of the backup"
-        ))),
-        Err(CliError::Rejected(reason)) if reason.code == "not_found" => Ok(()),
-        found => found.map(drop),
+    let MessageBacklog { is_used, waiting, delayed, dead, .. } = client.get("/cluster/messages")?.value;
+    if !is_used {
+        return Ok(());
     }
+    Err(CliError::Backup(format!(
+        "the entities of this cluster send messages ({waiting} wait, {delayed} are delayed, {dead} are dead letters), which \
+         would count twice for restored entities. Nothing was changed. --drop-messages replaces them by those of the backup"
+    )))
 }
 
 /// Checks that the cluster hosts all kinds of workers whose state is in the backup.
@@ -627,7 +604,7 @@ fn restore(
         (None, true) => "&existing=replace",
         (None, false) => "&existing=keep",
     };
-    let path = format!("{}?restore={id}{existing}{}", path(file), scope.query());
+    let path = format!("{}?restore={id}{existing}{}", path(file), scope.query_for(file));
 
     let at = {
         let mut counts = counts.lock();

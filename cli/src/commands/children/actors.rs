@@ -92,9 +92,7 @@ impl ActorsArgs {
 fn list(client: &Client, json: bool) -> Result<(), CliError> {
     let response = client.get::<TroubledActors>(PATH)?;
     for node in &response.value.unreported {
-        print_error(&format!(
-            "actors of {node} may be missing: it is unreachable, or runs a version before 0.1.6"
-        ));
+        print_error(&format!("actors of {node} may be missing: it is unreachable"));
     }
     show(&response, json, |list| list_text(&list.actors))
 }

@@ -1,15 +1,16 @@
 //! `tumen jobs`: lists, runs, pauses and removes jobs.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use indicatif::HumanDuration;
 use serde_json::json;
 use tumen::http::shapes::{JobRequested, Jobs};
 use tumen::tasks::{Job, JobForm, JobRun, JobState, RunOutcome};
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};
 use crate::commands::confirmation;
-use crate::commands::output::{print_line, show, table};
+use crate::commands::output::{print_line, show, table, time_text};
 
 const PATH: &str = "/cluster/jobs";
 /// Longer than a node waits for a job to stop or start by default, so that its response arrives.
@@ -245,19 +246,10 @@ fn duration_text(run: &JobRun) -> String {
     run.duration_ms().map(span_text).unwrap_or_default()
 }
 
-fn time_text(millis: u64) -> String {
-    // The format ends with the year 9999.
-    let date =
-        httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs((millis / 1000).min(253_402_300_799)));
-    date.split_once(", ").map_or(&*date, |(_weekday, rest)| rest).replace("GMT", "UTC")
-}
-
 fn span_text(millis: u64) -> String {
-    match millis / 1000 {
-        0 => format!("{millis} ms"),
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7200 => format!("{} min", seconds / 60),
-        seconds @ ..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
+    if millis < 1000 {
+        format!("{millis} ms")
+    } else {
+        HumanDuration(Duration::from_millis(millis)).to_string()
     }
 }

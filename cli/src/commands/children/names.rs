@@ -345,12 +345,7 @@ pub(crate) fn run_children(
     match &args.command {
         None => show(&client.get(&args.list.path(root))?, json, child_table),
         Some(ChildrenCommand::List(list)) => show(&client.get(&list.path(root))?, json, child_table),
-        Some(ChildrenCommand::Start(start)) => {
-            if !start.needs().is_empty() {
-                check_knows_labels(client)?;
-            }
-            show(&client.post(root, &start.request())?, json, start_text)
-        }
+        Some(ChildrenCommand::Start(start)) => show(&client.post(root, &start.request())?, json, start_text),
         Some(ChildrenCommand::Stop { one: NameArgs { name, .. }, consent }) => {
             consent.ask(&format!(
                 "This terminates {name:?} and its children, and deletes their saved state and schedules."
@@ -404,16 +399,6 @@ fn state_table(ChildStates { kept, dropped, more, .. }: &ChildStates) -> String 
         [it.name.clone(), or_dash(&it.kind), or_dash(&it.owner), fate.to_owned(), it.reason.clone()]
     });
     with_hint(table(["NAME", "KIND", "OWNER", "STATE", "REASON"], rows), count, *more)
-}
-
-/// An older node would ignore the fields for labels, and start the child on any node.
-fn check_knows_labels(client: &Client) -> Result<(), CliError> {
-    if client.get::<Json>("/config")?.value.get("labels").is_some() {
-        return Ok(());
-    }
-    let reason =
-        "labels and preferred zones need tumen 0.1.8 on all nodes; nothing changed; retry after the upgrade";
-    Err(CliError::Unexpected { url: client.base().to_owned(), reason: reason.to_owned() })
 }
 
 fn name_path(root: &str, name: &str) -> String {

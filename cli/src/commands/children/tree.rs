@@ -107,7 +107,7 @@ fn label(TreeEntry { role, kind, name, actors, .. }: &TreeEntry) -> String {
 fn state(entry: &TreeEntry) -> String {
     let mut facts = Vec::new();
     match entry.trouble {
-        Some(trouble) => facts.push(trouble.as_str().to_uppercase()),
+        Some(problem) => facts.push(problem.as_str().to_uppercase()),
         None if entry.troubled > 0 => facts.push(format!("{} troubled", entry.troubled)),
         None => {}
     }

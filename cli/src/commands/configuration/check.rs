@@ -63,7 +63,7 @@ fn expiry_warning(config: &Config) -> Option<String> {
 
 /// The line that a problem names. A problem without a line sorts first.
 fn line_of(problem: &str, file: &Path) -> usize {
-    let place = problem.strip_prefix(&format!("{} line ", file.display()));
-    let line = place.and_then(|place| place.split(':').next()?.parse().ok());
+    let position = problem.strip_prefix(&format!("{} line ", file.display()));
+    let line = position.and_then(|position| position.split(':').next()?.parse().ok());
     line.unwrap_or(0)
 }

@@ -90,25 +90,20 @@ impl LimitsArgs {
 
 /// Returns the state of shedding if an operator has turned any of it off.
 pub(crate) fn shedding_off(client: &Client) -> Result<Option<String>, CliError> {
-    let Some(settings) = read(client)? else { return Ok(None) };
+    let settings = read(client)?;
     let is_all_on = settings.shedding && settings.shedding_off_for.is_empty();
     Ok((!is_all_on).then(|| shedding_text(&settings)))
 }
 
 /// Describes each size that an operator has set, because no deploy changes it.
 pub(crate) fn resized(client: &Client) -> Result<Vec<String>, CliError> {
-    let Some(settings) = read(client)? else { return Ok(Vec::new()) };
+    let settings = read(client)?;
     let resized = settings.limits.iter().filter(|limit| limit.is_resized).map(resized_text);
     Ok(resized.chain(settings.undeclared.iter().map(|name| undeclared_text(name))).collect())
 }
 
-/// A node of an older version has no such settings.
-fn read(client: &Client) -> Result<Option<LimitSettings>, CliError> {
-    match client.get(PATH) {
-        Ok(response) => Ok(Some(response.value)),
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
-        Err(err) => Err(err),
-    }
+fn read(client: &Client) -> Result<LimitSettings, CliError> {
+    Ok(client.get(PATH)?.value)
 }
 
 fn resized_text(limit: &LimitSetting) -> String {

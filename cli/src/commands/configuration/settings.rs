@@ -64,42 +64,24 @@ pub(crate) fn run(client: &Client, json: bool, command: &SettingsCommand) -> Res
             let body = serde_json::to_string(&SetClusterSetting { value: value.as_str().into() });
             let body = body.map_err(std::io::Error::from)?;
             let path = format!("/cluster/settings/{}", encoded(setting));
-            match client.put_json(&path, &body, None) {
-                // An older node would only call the setting unknown.
-                Err(CliError::Rejected(mut reason)) if setting == "lease" && lacks_lease(client) => {
-                    reason.code = "older_nodes".into();
-                    reason.message =
-                        "the contacted node runs a version before 0.1.6; upgrade all nodes first".into();
-                    Err(CliError::Rejected(reason))
-                }
-                response => show(&response?, json, change_text),
-            }
+            show(&client.put_json(&path, &body, None)?, json, change_text)
         }
     }
 }
 
-/// The settings whose value differs from the one that the contacted node was started with, each with a remedy. Nodes of
-/// older versions do not report them.
+/// The settings whose value differs from the one that the contacted node was started with, each with a remedy.
 pub(crate) fn differences(client: &Client) -> Result<Vec<String>, CliError> {
-    match client.get::<ClusterSettings>("/cluster/settings") {
-        Ok(response) => Ok(response.value.settings.into_iter().filter_map(|one| one.advice).collect()),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
-        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(err) => Err(err),
-    }
+    let settings = client.get::<ClusterSettings>("/cluster/settings")?.value.settings;
+    Ok(settings.into_iter().filter_map(|one| one.advice).collect())
 }
 
-/// The lease in force. Nodes of older versions and nodes without a snapshot do not report it.
+/// The lease in force. A node without a snapshot does not report it.
 pub(crate) fn lease(client: &Client) -> Result<Option<ClusterLease>, CliError> {
     match client.get("/cluster/lease") {
         Ok(response) => Ok(Some(response.value)),
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
+        Err(CliError::Rejected(_)) => Ok(None),
         Err(err) => Err(err),
     }
-}
-
-fn lacks_lease(client: &Client) -> bool {
-    matches!(client.get::<ClusterLease>("/cluster/lease"), Err(CliError::Rejected(reason)) if reason.code == "not_found")
 }
 
 fn settings_table(response: &ClusterSettings) -> String {

@@ -7,27 +7,12 @@ use crate::commands::output::show;
 
 /// Commits the upgrade.
 pub(crate) fn run(client: &Client, json: bool) -> Result<(), CliError> {
-    match client.post("/cluster/upgrade", &serde_json::json!({})) {
-        Ok(response) => show(&response, json, upgrade_text),
-        Err(CliError::Rejected(mut err)) if err.code == "not_found" => {
-            err.code = "older_nodes".into();
-            err.message =
-                "the contacted node runs tumen 0.1.1 or older; nothing changed; upgrade all nodes first"
-                    .into();
-            Err(CliError::Rejected(err))
-        }
-        Err(err) => Err(err),
-    }
+    show(&client.post("/cluster/upgrade", &serde_json::json!({}))?, json, upgrade_text)
 }
 
-/// The format of the cluster's data. Nodes of older versions do not report it.
-pub(crate) fn data_format(client: &Client) -> Result<Option<ClusterFormat>, CliError> {
-    match client.get::<ClusterFormat>("/cluster/format") {
-        Ok(response) => Ok(Some(response.value)),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(None),
-        Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(err) => Err(err),
-    }
+/// The format of the cluster's data.
+pub(crate) fn data_format(client: &Client) -> Result<ClusterFormat, CliError> {
+    Ok(client.get("/cluster/format")?.value)
 }
 
 /// The format's number and the cluster's version, with the next step if there is one. `None` before the first snapshot.

@@ -2,9 +2,7 @@
 
 use clap::Subcommand;
 use serde::Deserialize;
-use tumen::node::PendingEffect;
-
-use tumen::http::shapes::RestoreSupport;
+use tumen::admin::PendingEffect;
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};
 use crate::commands::messages::backlog::{SearchArgs, entity_query, shown, time_until};
@@ -63,14 +61,6 @@ impl EffectsCommand {
     }
 
     pub(crate) fn run(&self, client: &Client) -> Result<(), CliError> {
-        // An older node would ignore the parameter, and release everything.
-        if matches!(self, Self::Hold { all: true, .. } | Self::Release { projections: true, .. })
-            && !client.get::<RestoreSupport>("/backup")?.value.has_cuts
-        {
-            let reason =
-                "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
-            return Err(CliError::Backup(reason.into()));
-        }
         match self {
             Self::List(args) => return list(client, args),
             Self::Hold { all, .. } => hold(client, *all)?,
@@ -91,14 +81,12 @@ pub(crate) fn hold(client: &Client, all: bool) -> Result<(), CliError> {
     client.order("PUT", &format!("{HOLD}?all={all}"))
 }
 
-/// Describes what is paused, if anything is. Nodes of older versions pause nothing.
+/// Describes what is paused, if anything is.
 pub(crate) fn held(client: &Client) -> Result<Option<String>, CliError> {
-    let hold = match client.get::<Hold>(HOLD) {
-        Ok(hold) if hold.value.held || hold.value.all => hold.value,
-        Err(CliError::Rejected(err)) if err.code == "not_found" => return Ok(None),
-        Ok(_) | Err(CliError::Unexpected { .. }) => return Ok(None),
-        Err(err) => return Err(err),
-    };
+    let hold = client.get::<Hold>(HOLD)?.value;
+    if !hold.held && !hold.all {
+        return Ok(None);
+    }
     let others = if hold.all { "schedules, timers, tasks and " } else { "" };
     let exempt = if hold.projections_released { "; projections run" } else { "" };
     Ok(Some(format!("{others}{HELD}{exempt}")))

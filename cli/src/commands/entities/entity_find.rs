@@ -67,8 +67,8 @@ struct Page {
     found: Vec<Box<RawValue>>,
     next: Option<String>,
     /// Number of entities whose query the application's hook has denied.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    refused: u64,
+    #[serde(rename = "refused", default, skip_serializing_if = "is_zero")]
+    denied: u64,
 }
 
 #[derive(Deserialize)]
@@ -115,10 +115,10 @@ impl FindArgs {
             }
         }
 
-        if all.refused > 0 {
+        if all.denied > 0 {
             print_error(&format!(
                 "the application denied {} queries; use a token with the role read",
-                all.refused
+                all.denied
             ));
         }
         if let Some(cursor) = all.next {
@@ -132,7 +132,7 @@ impl FindArgs {
 
     fn read_pages(&self, client: &Client) -> Result<Page, CliError> {
         let ending = self.query.as_ref().map(|name| format!("/query/{}", encoded(name))).unwrap_or_default();
-        let mut all = Page { found: Vec::new(), next: self.after.clone(), refused: 0 };
+        let mut all = Page { found: Vec::new(), next: self.after.clone(), denied: 0 };
         loop {
             let limit = PAGE_LEN_MAX.min(self.limit.get() - all.found.len());
             let mut path = format!("{}&limit={limit}&descending={}", self.path(&ending), self.descending);
@@ -143,7 +143,7 @@ impl FindArgs {
             let page = client.get::<Page>(&path)?.value;
             all.found.extend(page.found);
             all.next = page.next;
-            all.refused += page.refused;
+            all.denied += page.denied;
             if all.next.is_none() || all.found.len() >= self.limit.get() {
                 return Ok(all);
             }

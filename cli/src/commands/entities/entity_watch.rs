@@ -1,11 +1,12 @@
 //! `tumen entity watch`: prints the events of one entity, and continues after the last one if the connection fails.
 
 use clap::Args;
+use sse_core::MessageEvent;
 use tumen::entity::EventId;
 use tumen::http::shapes::ErrorBody;
 
 use super::entity::EntityArgs;
-use crate::commands::client::{CliError, Client, StreamEvent, encoded};
+use crate::commands::client::{CliError, Client, encoded};
 use crate::commands::health::watch::reconnect;
 use crate::commands::output::{print_error, print_line};
 
@@ -36,7 +37,7 @@ pub(crate) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
 
     while left != Some(0) {
         let cause = match stream.next() {
-            Some(Ok(StreamEvent { name, data, .. })) if name == "failed" => {
+            Some(Ok(MessageEvent { event, data, .. })) if event == "failed" => {
                 let reason = serde_json::from_str::<ErrorBody>(&data)
                     .map_err(|reason| client.unexpected(reason.to_string()))?
                     .error;
@@ -46,9 +47,9 @@ pub(crate) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
                 }
                 reason.to_string()
             }
-            Some(Ok(StreamEvent { id: Some(id), name, data })) => {
-                match name.as_str() {
-                    "" => {
+            Some(Ok(MessageEvent { last_event_id: Some(id), event, data })) => {
+                match &*event {
+                    "message" => {
                         print_line(if json {
                             format!(r#"{{"id":"{id}","event":{data}}}"#)
                         } else {
@@ -63,7 +64,7 @@ pub(crate) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
                     }
                     _ => {}
                 }
-                last = Some(id);
+                last = Some(id.to_string());
                 continue;
             }
             Some(Ok(_)) => continue,

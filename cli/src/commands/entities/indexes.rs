@@ -11,14 +11,8 @@ struct Indexes<T> {
     indexes: Vec<T>,
 }
 
-/// Empty if the contacted node is too old for this route.
 pub(crate) fn of_cluster(client: &Client) -> Result<Vec<IndexStatus>, CliError> {
-    match client.get::<Indexes<IndexStatus>>("/cluster/indexes") {
-        Ok(response) => Ok(response.value.indexes),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
-        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<Indexes<IndexStatus>>("/cluster/indexes")?.value.indexes)
 }
 
 /// Returns a line for the index, and one for each further entity that blocks its build.

@@ -1,7 +1,7 @@
 //! The projections of entities, for `tumen status`.
 
 use serde::Deserialize;
-use tumen::node::ProjectionStatus;
+use tumen::admin::ProjectionStatus;
 
 use super::entity::printable;
 use crate::commands::client::{CliError, Client};
@@ -11,11 +11,11 @@ struct Projections {
     projections: Vec<ProjectionStatus>,
 }
 
-/// Empty if the contacted node is too old for this route, or is in no cluster yet.
+/// Empty if the contacted node is in no cluster yet.
 pub(crate) fn of_cluster(client: &Client) -> Result<Vec<ProjectionStatus>, CliError> {
     match client.get::<Projections>("/cluster/projections") {
         Ok(response) => Ok(response.value.projections),
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(Vec::new()),
+        Err(CliError::Rejected(_)) => Ok(Vec::new()),
         Err(err) => Err(err),
     }
 }

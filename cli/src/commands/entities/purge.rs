@@ -73,7 +73,7 @@ fn describe(purge: &ClusterPurge) -> String {
     )];
 
     for (name, node) in &purge.nodes {
-        lines.extend(node.left.iter().map(|place| format!("left on {name}: {place}")));
+        lines.extend(node.left.iter().map(|location| format!("left on {name}: {location}")));
     }
     if purge.nodes.values().any(|node| node.kept_replies > 0) {
         lines.push(

@@ -93,7 +93,7 @@ fn node_table(health: &NodesHealth) -> String {
     table(["NODE", "HEALTH", "STATE", "PRIMARIES", "REPLICAS", "REASONS"], rows)
 }
 
-/// Returns the contacted node's health reasons with this code. Nodes of older versions may have none.
+/// Returns the contacted node's health reasons with this code.
 pub(crate) fn reasons(client: &Client, code: &str) -> Result<Vec<HealthReason>, CliError> {
     reasons_where(client, |other| other == code)
 }
@@ -103,12 +103,8 @@ pub(crate) fn reasons_where(
     client: &Client,
     fits: impl Fn(&str) -> bool,
 ) -> Result<Vec<HealthReason>, CliError> {
-    match client.get::<ClusterHealth>("/health/cluster") {
-        Ok(health) => Ok(health.value.reasons.into_iter().filter(|reason| fits(&reason.code)).collect()),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
-        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(err) => Err(err),
-    }
+    let reasons = client.get::<ClusterHealth>("/health/cluster")?.value.reasons;
+    Ok(reasons.into_iter().filter(|reason| fits(&reason.code)).collect())
 }
 
 fn reason_text(reasons: &[HealthReason]) -> String {

@@ -192,7 +192,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.sort_by_key(arbiter::rank);
 
     // An older format is no problem: an operator keeps it for as long as the upgrade may be taken back.
-    let older_format = data_format(client)?.filter(|format| format.advice.is_some());
+    let older_format = Some(data_format(client)?).filter(|format| format.advice.is_some());
     // Neither is a long lease that no user chose, but it explains slow failovers.
     let long_lease =
         settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
@@ -282,14 +282,9 @@ fn compare_views(client: &Client) -> Result<(Cluster, Survey, Vec<Finding>), Cli
     Ok((cluster, survey, second))
 }
 
-/// The addresses at which the contacted node has reached no other node. Nodes of older versions do not report them.
+/// The addresses at which the contacted node has reached no other node.
 fn unreached_seeds(client: &Client) -> Result<Vec<UnreachedSeed>, CliError> {
-    match client.get::<Seeds>("/cluster/seeds") {
-        Ok(seeds) => Ok(seeds.value.unreached),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
-        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<Seeds>("/cluster/seeds")?.value.unreached)
 }
 
 /// Queries `GET /ready`. Returns `None` if the contacted node is ready, otherwise the reason.
@@ -301,25 +296,14 @@ pub(crate) fn not_ready_reason(client: &Client) -> Result<Option<String>, CliErr
     }
 }
 
-/// The invariant violations that the contacted node has detected. Nodes of older versions do not report them.
+/// The invariant violations that the contacted node has detected.
 pub(crate) fn violations(client: &Client) -> Result<Invariants, CliError> {
-    match client.get::<Invariants>("/invariants") {
-        Ok(seen) => Ok(seen.value),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Invariants::default()),
-        Err(CliError::Unexpected { .. }) => Ok(Invariants::default()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get("/invariants")?.value)
 }
 
-/// The lost partitions that the contacted node knows of. Nodes of older versions do not report them.
+/// The lost partitions that the contacted node knows of.
 pub(crate) fn lost_partitions(client: &Client) -> Result<Vec<Partition>, CliError> {
-    match client.get::<Partitions>("/partitions?lost=true") {
-        // A node that does not know this parameter lists all partitions.
-        Ok(listed) => Ok(listed.value.partitions.into_iter().filter(|partition| partition.lost).collect()),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
-        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<Partitions>("/partitions?lost=true")?.value.partitions)
 }
 
 /// The first eight partitions by name, and the number of the others.
@@ -519,7 +503,7 @@ fn add_unstable_links(client: &Client, found: &mut Vec<Finding>) -> Result<(), C
     Ok(())
 }
 
-/// Reports partitions with too few replicas although there are enough nodes. Nodes of older versions do not report this.
+/// Reports partitions with too few replicas although there are enough nodes.
 fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
     let reason = super::cluster_health::reasons(client, "copies_missing")?.pop();
     Ok(reason.map(|reason| Finding {
@@ -677,7 +661,6 @@ mod tests {
 
         assert!(config(r#","arbiter":"postgres://db/app""#).allows_few_nodes());
         assert!(!config(r#","arbiter":null"#).allows_few_nodes());
-        assert!(!config("").allows_few_nodes(), "an older node has no such setting");
     }
 
     fn codes(found: &[Finding]) -> Vec<&'static str> {
@@ -746,7 +729,7 @@ mod tests {
     }
 
     #[test]
-    fn each_trouble_is_named() {
+    fn each_problem_is_named() {
         let none = PartitionStats::default();
         let waiting = NodeConfig { min_nodes: 3, ..node_config() };
         let found = findings(&cluster(&["up", "up"]), &none, 0, &waiting, Some("no plan yet"), &[]);

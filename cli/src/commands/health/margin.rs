@@ -33,11 +33,11 @@ pub(crate) fn ok_to_stop(client: &Client, args: &OkToStopArgs) -> Result<ExitCod
     Ok(if check.value.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns the margin. `None`: there is no leader, or it or the contacted node is too old for the question.
+/// Returns the margin. `None`: no leader responds.
 pub(crate) fn of_cluster(client: &Client) -> Result<Option<Margin>, CliError> {
     match client.get::<Margin>("/cluster/margin") {
         Ok(response) => Ok(Some(response.value)),
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
+        Err(CliError::Rejected(_)) => Ok(None),
         Err(err) => Err(err),
     }
 }

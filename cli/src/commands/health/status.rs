@@ -37,8 +37,7 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
         backup_age_ms: Option<u64>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         catching_up: Vec<tumen::http::shapes::NodeCatchUp>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        data_format: Option<&'a tumen::http::shapes::ClusterFormat>,
+        data_format: &'a tumen::http::shapes::ClusterFormat,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         failback_paused: Vec<tumen::http::shapes::HealthReason>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -50,7 +49,7 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<tumen::index::IndexStatus>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        projections: Vec<tumen::node::ProjectionStatus>,
+        projections: Vec<tumen::admin::ProjectionStatus>,
         #[serde(skip_serializing_if = "Option::is_none")]
         lease: Option<tumen::http::shapes::ClusterLease>,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,7 +99,7 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
             restore: restore.as_ref(),
             backup_age_ms,
             catching_up,
-            data_format: format.as_ref(),
+            data_format: &format,
             failback_paused,
             arbiter,
             storage: storage.nodes,
@@ -119,7 +118,7 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
 
     let stats = client.get::<PartitionStats>("/partitions/stats")?.value;
     let Cluster { name, id, version, term, leader, mode, .. } = &cluster;
-    // Nodes of older versions count lost partitions as served.
+    // The two counts come from different requests, and must not add up to more than the total.
     let not_lost = stats.total_partitions.saturating_sub(count(&lost));
     let served = stats.partitions_per_node.values().sum::<u32>().min(not_lost);
     let lines = [
@@ -147,7 +146,7 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
         let text = margin.shortfall.as_ref().map_or(&margin.message, |shortfall| &shortfall.message);
         print_line(format_args!("{:<12}{text}", "margin"))?;
     }
-    if let Some(format) = format.as_ref().and_then(format_text) {
+    if let Some(format) = format_text(&format) {
         print_line(format_args!("{:<12}{format}", "format"))?;
     }
     if let Some(lease) = lease {

@@ -130,12 +130,12 @@ pub(crate) fn printable(text: &str) -> String {
 
 /// Keeps both ends, because keys often share their beginning.
 fn shortened(name: String) -> String {
-    let letters: Vec<char> = name.chars().collect();
-    if letters.len() <= NAME_LEN_MAX {
+    let chars: Vec<char> = name.chars().collect();
+    if chars.len() <= NAME_LEN_MAX {
         return name;
     }
-    let start = &letters[..NAME_LEN_MAX / 2];
-    let end = &letters[letters.len() - (NAME_LEN_MAX / 2 - 1)..];
+    let start = &chars[..NAME_LEN_MAX / 2];
+    let end = &chars[chars.len() - (NAME_LEN_MAX / 2 - 1)..];
     start.iter().chain(&['…']).chain(end).collect()
 }
 

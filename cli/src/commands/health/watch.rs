@@ -196,7 +196,6 @@ fn names(nodes: &[String]) -> String {
 
 /// The current time in UTC as hours, minutes and seconds.
 pub(crate) fn time_of_day() -> String {
-    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let seconds = since_1970.as_secs() % 86_400;
-    format!("{:02}:{:02}:{:02}Z", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+    let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    time["YYYY-MM-DDT".len()..].to_owned()
 }

@@ -2,11 +2,10 @@
 
 use clap::Args;
 use tumen::http::shapes::{Cluster, FormerCopies, GivenUp};
-use tumen_actors::transport::tls::format_minute;
 
 use crate::commands::client::{CliError, Client, CommonArgs};
 use crate::commands::confirmation::{self, Consent};
-use crate::commands::output::{print_error, print_line, show, table};
+use crate::commands::output::{print_error, print_line, show, table, time_text};
 
 const FORMER_COPIES: &str = "/cluster/arbiter/former-copies";
 const FATE_OF_COPY: &str = "If the arbiter's copy of the children is damaged or has another cookie, the cluster begins empty. \
@@ -24,7 +23,7 @@ pub(crate) struct RejoinArgs {
 
 /// Options of `tumen cluster found`.
 #[derive(Debug, Args)]
-pub(crate) struct FoundArgs {
+pub(crate) struct BootstrapArgs {
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -43,8 +42,8 @@ pub(crate) struct FormerCopiesArgs {
     pub(crate) common: CommonArgs,
 }
 
-/// Makes the contacted node found a cluster without the members that it waits for.
-pub(crate) fn bootstrap_cluster(client: &Client, args: &FoundArgs) -> Result<(), CliError> {
+/// Makes the contacted node bootstrap a cluster without the members that it waits for.
+pub(crate) fn bootstrap_cluster(client: &Client, args: &BootstrapArgs) -> Result<(), CliError> {
     // Only nodes that have an arbiter and set its copy aside answer this.
     if client.get::<FormerCopies>(FORMER_COPIES).is_ok() {
         print_error(&FATE_OF_COPY);
@@ -53,7 +52,7 @@ pub(crate) fn bootstrap_cluster(client: &Client, args: &FoundArgs) -> Result<(),
 
     let response = client.post("/cluster/found", &serde_json::json!({}))?;
     show(&response, args.common.json, |_: &GivenUp| {
-        "the node no longer waits for the missing members; it founds a new cluster, or joins an existing one that it finds".to_owned()
+        "the node no longer waits for the missing members; it bootstraps a new cluster, or joins an existing one that it finds".to_owned()
     })
 }
 
@@ -78,7 +77,7 @@ fn copy_table(all: &FormerCopies) -> String {
         return "the arbiter keeps no copy of a previous cluster".to_owned();
     }
     let rows = all.copies.iter().map(|copy| {
-        let written = copy.written_unix_ms.and_then(|time| format_minute(time / 1000));
+        let written = copy.written_unix_ms.map(time_text);
         [copy.place.to_string(), written.unwrap_or_else(|| "unknown".into())]
     });
     table(["PLACE", "WRITTEN (UTC)"], rows)
@@ -99,15 +98,14 @@ pub(crate) fn rejoin_cluster(client: &Client, args: &RejoinArgs) -> Result<(), C
 fn confirm(client: &Client) -> Result<(), CliError> {
     confirmation::require_terminal("--yes")?;
     let id = client.get::<Cluster>("/cluster")?.value.id.unwrap_or_else(|| "yes".into());
-    let found = two_clusters(client)?.unwrap_or_else(|| "The node has detected no other cluster.".into());
+    let warning = two_clusters(client)?.unwrap_or_else(|| "The node has detected no other cluster.".into());
     let prompt = format!(
-        "{found}\nThe contacted node drops its data and moves its files to `set-aside` in its data directory. Type {id} to continue"
+        "{warning}\nThe contacted node drops its data and moves its files to `set-aside` in its data directory. Type {id} to continue"
     );
     confirmation::ask(&prompt, |typed| typed == id)
 }
 
-/// Returns the contacted node's warning about another cluster of the same name, with the remedy. Nodes of older versions do
-/// not report it.
+/// Returns the contacted node's warning about another cluster of the same name, with the remedy.
 pub(crate) fn two_clusters(client: &Client) -> Result<Option<String>, CliError> {
     Ok(crate::commands::health::cluster_health::reasons(client, "two_clusters")?
         .pop()

@@ -42,7 +42,8 @@ pub(crate) enum ClusterCommand {
     /// node isn't waiting for any members. With an arbiter (an external tie-breaker), the new cluster starts from the
     /// arbiter's copy of the children, provided that the copy is readable and has the same cookie. Otherwise the
     /// cluster quarantines the copy: see `tumen cluster former-copies`.
-    Found(bootstrap::FoundArgs),
+    #[command(name = "found")]
+    Bootstrap(bootstrap::BootstrapArgs),
     /// List the copies of previous clusters' children that the arbiter keeps, or delete one copy.
     ///
     /// When a cluster starts without using the arbiter's copy, it quarantines that copy in the Lease LEASE-copy-PLACE
@@ -62,7 +63,7 @@ impl ClusterCommand {
             Self::Recover(args) => args.common(),
             Self::Settings(command) => command.common(),
             Self::Upgrade(common) => common,
-            Self::Found(args) => &args.common,
+            Self::Bootstrap(args) => &args.common,
             Self::FormerCopies(args) => &args.common,
             Self::Rejoin(args) => &args.common,
         }
@@ -75,7 +76,7 @@ pub(crate) fn run(client: &Client, json: bool, command: &ClusterCommand) -> Resu
         ClusterCommand::Recover(args) => recover::run(client, json, args),
         ClusterCommand::Settings(command) => settings::run(client, json, command),
         ClusterCommand::Upgrade(_) => upgrade::run(client, json),
-        ClusterCommand::Found(args) => bootstrap::bootstrap_cluster(client, args),
+        ClusterCommand::Bootstrap(args) => bootstrap::bootstrap_cluster(client, args),
         ClusterCommand::FormerCopies(args) => bootstrap::former_copies(client, args),
         ClusterCommand::Rejoin(args) => bootstrap::rejoin_cluster(client, args),
     }

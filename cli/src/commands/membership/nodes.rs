@@ -64,7 +64,6 @@ pub(crate) fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
 
 /// The nodes for people, with drained nodes marked, and including nodes that have left the cluster and still run.
 pub(crate) fn all_nodes(cluster: &ParsedResponse<Cluster>) -> Vec<Node> {
-    // Nodes of older versions do not report these.
     let Departed { drains, left, .. } = serde_json::from_str(&cluster.raw).unwrap_or_default();
     let mut nodes = cluster.value.nodes.clone();
     for node in &mut nodes {

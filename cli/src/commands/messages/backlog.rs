@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanDuration;
+use tumen::admin::{MessageBacklog, UndeliveredMessage};
 use tumen::http::shapes::UndeliveredMessages;
-use tumen::{MessageBacklog, UndeliveredMessage};
 
 use super::message_check;
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};
@@ -199,8 +199,8 @@ pub(crate) fn time_until(unix_ms: u64) -> String {
 
 /// Shortens users' text, and keeps its control characters from the terminal.
 pub(crate) fn shown(text: &str) -> String {
-    let letters = text.chars().take(SHOWN_LEN).map(|letter| if letter.is_control() { '?' } else { letter });
-    letters.chain(text.chars().nth(SHOWN_LEN).map(|_| '…')).collect()
+    let chars = text.chars().take(SHOWN_LEN).map(|c| if c.is_control() { '?' } else { c });
+    chars.chain(text.chars().nth(SHOWN_LEN).map(|_| '…')).collect()
 }
 
 fn order(
@@ -211,7 +211,7 @@ fn order(
     args: &OrderArgs,
     carry_out: impl Fn(&str) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    // The list comes first, because a letter that dies again would get onto it once more.
+    // The list comes first, because a message that fails again would get onto it once more.
     let mut ids = args.ids.clone();
     read(client, list, entity, if args.all { usize::MAX } else { 0 }, |found| {
         ids.push(found.id);

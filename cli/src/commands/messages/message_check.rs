@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use tumen::{MessageCheck, MessageGap};
+use tumen::admin::{MessageCheck, MessageGap};
 
 use crate::commands::client::{CliError, Client};
 use crate::commands::output::{print_error, print_line, show, table};
@@ -64,13 +64,11 @@ fn check_text(check: &MessageCheck) -> String {
         gap_lines(gaps)
     };
     if *uncounted > 0 {
-        lines.push(format!(
-            "not compared: {uncounted} pairs whose last message is from before the upgrade to 0.1.6"
-        ));
+        lines.push(format!("not compared: {uncounted} pairs whose last message was stored without a count"));
     }
     if let Some(first) = unanswered.first() {
         lines.push(format!(
-            "not compared: {} partitions, such as {first}, that did not respond or run a version before 0.1.6; run \
+            "not compared: {} partitions, such as {first}, that did not respond; run \
              `tumen messages check` later",
             unanswered.len()
         ));

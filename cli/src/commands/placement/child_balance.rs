@@ -62,14 +62,8 @@ pub(crate) fn imbalance(client: &Client) -> Result<Option<(String, &'static str)
     }))
 }
 
-/// A node of an older version reports no children.
 fn read(client: &Client) -> Result<ChildBalance, CliError> {
-    match client.get(PATH) {
-        Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(ChildBalance::default()),
-        Err(CliError::Unexpected { .. }) => Ok(ChildBalance::default()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get(PATH)?.value)
 }
 
 fn counts_text(balance: &ChildBalance) -> String {

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::Value as Json;
 use tumen::config::Value;
-use tumen::http::shapes::{Cluster, DrainProgress, Draining, OrderDrain, SetWeight, Undrained, WeightSet};
+use tumen::http::shapes::{Cluster, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 
 use crate::commands::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
 use crate::commands::output::{print_error, print_line, show};
@@ -81,7 +80,7 @@ pub(crate) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
     let order = OrderDrain { leave: args.leave, wait: false };
     let mut responses = Vec::new();
     for node in &nodes {
-        let response = client.post::<Json>(&drain_path(node), &order);
+        let response = client.post(&drain_path(node), &order);
         responses.push(response.map_err(|err| after_others(responses.len(), err))?);
     }
 
@@ -98,19 +97,11 @@ fn follow(
     client: &Client,
     args: &DrainArgs,
     node: &str,
-    response: ParsedResponse<Json>,
+    mut progress: ParsedResponse<DrainProgress>,
     begun: Instant,
 ) -> Result<bool, CliError> {
-    let DrainArgs { leave, no_wait, wait, common, .. } = args;
+    let DrainArgs { no_wait, wait, common, .. } = args;
     let path = drain_path(node);
-    if response.value.get("done").is_none() {
-        // A node of an older version responds only after the end of the drain.
-        let done = parse_as::<Draining>(client, response)?;
-        show(&done, common.json, |done| handed_over(done, node, *leave))?;
-        return Ok(true);
-    }
-
-    let mut progress = parse_as::<DrainProgress>(client, response)?;
     let bar = Bar::new(common.json || *no_wait);
     let mut responded_at = Instant::now();
     let mut explain_at = EXPLAIN_AFTER;
@@ -179,19 +170,6 @@ pub(crate) fn set_weight(client: &Client, json: bool, node: &str, weight: u32) -
         ),
         false => format!("{node} already has weight {weight}; nothing was changed"),
     })
-}
-
-fn parse_as<T: serde::de::DeserializeOwned>(
-    client: &Client,
-    response: ParsedResponse<Json>,
-) -> Result<ParsedResponse<T>, CliError> {
-    let value = serde_json::from_value(response.value).map_err(|err| client.unexpected(err.to_string()))?;
-    Ok(ParsedResponse { raw: response.raw, value, caveat: response.caveat })
-}
-
-fn handed_over(draining: &Draining, node: &str, leave: bool) -> String {
-    let then = if leave { " and then leaves the cluster" } else { "" };
-    format!("version {}: {node} hands over its replicas{then}", draining.version)
 }
 
 fn progress_text(progress: &DrainProgress) -> String {
@@ -290,6 +268,8 @@ impl Bar {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value as Json;
+
     use super::*;
 
     fn progress(json: &Json) -> DrainProgress {

@@ -26,11 +26,11 @@ pub(crate) fn unpin_all(client: &Client) -> Result<(), CliError> {
     client.delete(PINS_PATH)
 }
 
-/// A node of an older version, or one without a cluster, reports no load.
+/// A node without a cluster reports no load.
 pub(crate) fn read(client: &Client) -> Result<LoadBalance, CliError> {
     match client.get("/balance/load") {
         Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(LoadBalance::default()),
+        Err(CliError::Rejected(_)) => Ok(LoadBalance::default()),
         Err(err) => Err(err),
     }
 }

@@ -14,15 +14,12 @@ pub(crate) fn rebalance(client: &Client, json: bool) -> Result<(), CliError> {
     struct Outcome {
         #[serde(flatten)]
         partitions: Rebalanced,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        children: Option<tumen::names::ChildBalance>,
+        children: tumen::names::ChildBalance,
     }
 
     let partitions: Rebalanced = client.post("/partitions/rebalance", &serde_json::json!({}))?.value;
     let children = child_balance::rebalance(client)?;
     if json {
-        // A node of an older version doesn't count children.
-        let children = (!children.nodes.is_empty()).then_some(children);
         return Ok(print_line(
             serde_json::to_string(&Outcome { partitions, children }).map_err(io::Error::from)?,
         )?);

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_given_up_is_shown_with_numbers() {
+    fn what_is_lost_is_shown_with_numbers() {
         let partition = |id: &str, kept, sequence, newer: Option<u64>| RemainingPartition {
             id: id.into(),
             kept,

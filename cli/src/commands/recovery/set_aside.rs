@@ -68,7 +68,7 @@ impl SetAsideCommand {
     pub(crate) fn run(&self, client: &Client) -> Result<(), CliError> {
         let response = client.get::<SetAsideList>(PATH)?;
         for node in &response.value.unanswered {
-            print_error(&format!("{node} is left out: it sent no list, or runs a version before 0.1.6"));
+            print_error(&format!("{node} is left out: it sent no list"));
         }
         match self {
             Self::List { common } => show(&response, common.json, |list| list_text(&list.entries)),
@@ -78,14 +78,8 @@ impl SetAsideCommand {
     }
 }
 
-/// Empty if the contacted node is too old for this route.
 pub(crate) fn of_cluster(client: &Client) -> Result<SetAsideList, CliError> {
-    match client.get(PATH) {
-        Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(SetAsideList::default()),
-        Err(CliError::Unexpected { .. }) => Ok(SetAsideList::default()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get(PATH)?.value)
 }
 
 /// Label and text for `tumen status`.

@@ -11,14 +11,8 @@ use crate::commands::client::{CliError, Client};
 /// Number of kinds and of nodes that are named.
 const NAMED_MAX: usize = 5;
 
-/// Empty if the contacted node is too old for this route.
 pub(crate) fn of_cluster(client: &Client) -> Result<ClusterStorage, CliError> {
-    match client.get::<ClusterStorage>("/cluster/storage") {
-        Ok(response) => Ok(response.value),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(ClusterStorage::default()),
-        Err(CliError::Unexpected { .. }) => Ok(ClusterStorage::default()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get("/cluster/storage")?.value)
 }
 
 /// Labels and texts: the data of the cluster, and the nodes with the least free capacity.

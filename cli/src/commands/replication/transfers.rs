@@ -18,14 +18,9 @@ pub(crate) fn list(client: &Client, json: bool) -> Result<(), CliError> {
     })
 }
 
-/// The nodes that receive replicas. Nodes of older versions do not report them.
+/// The nodes that receive replicas.
 pub(crate) fn catching_up(client: &Client) -> Result<Vec<NodeCatchUp>, CliError> {
-    match client.get::<CatchingUp>("/moves") {
-        Ok(progress) => Ok(progress.value.catching_up),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(Vec::new()),
-        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<CatchingUp>("/moves")?.value.catching_up)
 }
 
 /// `node-4 lacks 30 partitions: about 52.1 MB, 5 s left at 11.2 MB/s`.

@@ -42,33 +42,27 @@ pub(super) struct Target<'a> {
 }
 
 impl Reader<'_> {
-    /// Fills the files from one snapshot of the data. Returns whether that snapshot is consistent.
+    /// Fills the files from one snapshot of the data. Returns whether that snapshot is consistent, which it isn't while a
+    /// cluster of 0.1.14 is in data format 2. Such a cluster needs a backup before its upgrade.
     pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
         let client = self.client;
         let without = self.missing.unserved();
         let path = format!("/backup/cuts?without={without}");
-        let taken = match client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes::<BackupCut>(&path, b"") {
-            Ok(taken) => taken.value,
-            // A node of an older version takes the path for a subject, and its cluster has no messages.
-            Err(CliError::Rejected(err)) if ["not_found", "wrong_role"].contains(&&*err.code) => {
-                BackupCut::default()
-            }
-            Err(err) => return Err(err),
-        };
+        let taken: BackupCut = client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes(&path, b"")?.value;
 
         let write = |target: &Target<'_>| {
             self.bar.set_message(target.name.to_owned());
-            let cut = taken.cut.filter(|_| taken.is_one_moment || target.name == WORKER_KIND);
-            let query = cut.map(|cut| format!("&cut={cut}&without={without}")).unwrap_or_default();
+            let snapshot = taken.cut.filter(|_| taken.is_one_moment || target.name == WORKER_KIND);
+            let query = snapshot.map(|id| format!("&cut={id}&without={without}")).unwrap_or_default();
             match target.name {
                 kind if target.is_kind => self.write_kind(kind, &query, &target.file),
-                KEYS if cut.is_none() => Ok(()),
+                KEYS if snapshot.is_none() => Ok(()),
                 subject => self.copy(&format!("/backup/{subject}?gaps=true{query}"), &target.file),
             }
         };
-        let Some(cut) = taken.cut else { return targets.iter().try_for_each(write).map(|()| false) };
+        let Some(id) = taken.cut else { return targets.iter().try_for_each(write).map(|()| false) };
 
-        let path = &format!("/backup/cuts/{cut}");
+        let path = &format!("/backup/cuts/{id}");
         let (is_reading, ended) = mpsc::channel::<()>();
         let written = std::thread::scope(|scope| {
             scope.spawn(move || {

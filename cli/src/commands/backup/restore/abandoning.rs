@@ -21,14 +21,9 @@ pub(super) fn note_missing(
     client.put_order(&format!("/restore/missing?restore={id}"), &serde_json::json!({ "missing": missing }))
 }
 
-/// Returns what the last restore has not written. Nodes of older versions don't know.
+/// Returns what the last restore has not written.
 pub(crate) fn missing(client: &Client) -> Result<Option<String>, CliError> {
-    match client.get::<RestoreMissing>("/restore") {
-        Ok(found) => Ok(found.value.missing),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(None),
-        Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<RestoreMissing>("/restore")?.value.missing)
 }
 
 pub(super) fn abandon(client: &Client, json: bool) -> Result<(), CliError> {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 use tumen::http::salvage::message_of_key;
-use tumen::http::shapes::{BeginRestore, RestoreStage, RestoreSupport, UnfinishedRestore};
+use tumen::http::shapes::{BeginRestore, RestoreStage, UnfinishedRestore};
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::{WORKER_KIND, split_id};
@@ -45,9 +45,9 @@ struct Found {
     /// Its record, and then its items.
     state: Vec<String>,
     /// The messages from and to it, and its effects.
-    letters: Vec<String>,
+    messages: Vec<String>,
     /// The identities of those messages.
-    letter_ids: BTreeSet<u128>,
+    message_ids: BTreeSet<u128>,
     keys: Vec<String>,
     /// True if the backup may be missing messages that were waiting.
     is_incomplete: bool,
@@ -64,10 +64,6 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let Some(record) = found.state.first() else {
         return Err(CliError::Backup(format!("the backup has no entity {id:?}. Nothing was changed")));
     };
-    if !client.get::<RestoreSupport>("/backup")?.value.has_message_ids {
-        let reason = "--entity needs 0.1.14 on all nodes, and the present data format. Nothing was changed. Finish the upgrade first";
-        return Err(CliError::Backup(reason.into()));
-    }
     if !args.unreadable {
         post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?check=true"), record.as_bytes())
             .map_err(|reason| CliError::Backup(format!("{reason}. Nothing was changed")))?;
@@ -163,8 +159,8 @@ impl Found {
                 let messages = stored.iter().filter_map(|(.., bytes)| DurableMessage::decode(bytes));
                 let own: Vec<_> = messages.filter(|message| message.from == id || message.to == id).collect();
                 if !own.is_empty() {
-                    self.letters.push(String::from_utf8_lossy(line).into());
-                    self.letter_ids.extend(own.iter().filter_map(|message| message.id));
+                    self.messages.push(String::from_utf8_lossy(line).into());
+                    self.message_ids.extend(own.iter().filter_map(|message| message.id));
                 }
             }
             Some(part) if part.id() == id => self.state.push(String::from_utf8_lossy(line).into()),
@@ -173,7 +169,7 @@ impl Found {
         Ok(())
     }
 
-    /// Sends the record and the letters with these items. The keys replace the present ones.
+    /// Sends the record and the messages with these items. The keys replace the present ones.
     fn send(
         &self,
         client: &Client,
@@ -182,7 +178,7 @@ impl Found {
         query: &str,
     ) -> Result<EntityRestoreReport, CliError> {
         let id = serde_json::json!(self.id);
-        let records = [&self.state[..1], items, &self.letters].concat().join(",");
+        let records = [&self.state[..1], items, &self.messages].concat().join(",");
         let keys = keys.map_or_else(|| "null".to_owned(), |keys| format!("[{}]", keys.join(",")));
         let incomplete = self.is_incomplete;
         let body =
@@ -212,9 +208,10 @@ impl Found {
         // As for a small entity, the record and the keys are replaced together, once the running handler has finished.
         // Only the primary knows whether the key of a waiting message still protects something, so those keys can't
         // follow later.
-        let protects_letter =
-            |line: &String| message_of_key(line.as_bytes()).is_some_and(|id| self.letter_ids.contains(&id));
-        let (first_keys, other_keys): (Vec<_>, Vec<_>) = self.keys.iter().cloned().partition(protects_letter);
+        let protects_message =
+            |line: &String| message_of_key(line.as_bytes()).is_some_and(|id| self.message_ids.contains(&id));
+        let (first_keys, other_keys): (Vec<_>, Vec<_>) =
+            self.keys.iter().cloned().partition(protects_message);
         if let Err(reason) = self.send(client, &[], Some(&first_keys), &format!("{first}&{query}")) {
             // The entity is unchanged, unless an earlier command has written a part of it.
             if needs_choice(&reason) && !continues {

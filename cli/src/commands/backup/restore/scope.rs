@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tumen::http::shapes::{BeginRestore, PartitionDetail, Partitions, RestoreSupport};
+use tumen::http::shapes::{BeginRestore, PartitionDetail, Partitions};
 use tumen_core::wire::stable_hash;
 
 use super::{RETRY_DELAY, RestoreArgs};
+use crate::commands::backup::archive::FileInfo;
 use crate::commands::backup::create::KEYS;
 use crate::commands::client::{CliError, Client, encoded};
 use crate::commands::health::doctor::lost_partitions;
@@ -19,10 +20,8 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct Scope {
     /// Names of partitions and directories. Empty: all.
     names: BTreeSet<String>,
-    /// True if the cluster can read records without writing them.
-    pub(super) can_check: bool,
-    /// True if the cluster can restore idempotency keys, and restart its actors.
-    pub(super) has_cuts: bool,
+    /// True if the restore concerns the whole application. Its actors then restart, as after a crash.
+    pub(super) is_whole: bool,
     /// True if the keys of each entity or key that it writes are deleted first.
     pub(super) forgets_keys: bool,
     /// True if workers are restored without the data that the cluster's program doesn't know.
@@ -31,17 +30,8 @@ pub(super) struct Scope {
 
 impl Scope {
     /// # Errors
-    /// A partition is unknown or lost, or a node is too old for these options.
+    /// A partition is unknown or lost.
     pub(super) fn new(client: &Client, args: &RestoreArgs) -> Result<Self, CliError> {
-        let RestoreSupport { can_replace, has_cuts, .. } = client.get("/backup")?.value;
-        // An older node would ignore the parameters, and write every record.
-        if (args.replace || !args.partition.is_empty()) && !can_replace {
-            return Err(CliError::Backup(
-                "--replace and --partition need 0.1.6 or later on all nodes, and the present data format. Nothing was \
-                 changed. Finish the upgrade first".into(),
-            ));
-        }
-
         let lost: Vec<String> =
             lasting(|| lost_partitions(client))?.into_iter().map(|partition| partition.id).collect();
         if !lost.is_empty() {
@@ -58,20 +48,13 @@ impl Scope {
                 .map(|found| found.value.partition.id)
         };
         let names = args.partition.iter().map(name_of).collect::<Result<_, _>>()?;
-        let forgets_keys =
-            has_cuts && (args.overwrite || args.replace) && !args.without.iter().any(|name| name == KEYS);
+        let forgets_keys = (args.overwrite || args.replace) && !args.without.iter().any(|name| name == KEYS);
         Ok(Self {
             names,
-            can_check: can_replace,
-            has_cuts,
+            is_whole: args.partition.is_empty(),
             forgets_keys,
             drops_unknown_fields: args.drop_unknown_fields,
         })
-    }
-
-    /// Returns whether the restore concerns the whole application. Its actors then restart, as after a crash.
-    pub(super) fn is_whole(&self) -> bool {
-        self.has_cuts && self.names.is_empty()
     }
 
     /// The request that begins the restore. A command with other partitions, or without `--replace`, does not continue it.
@@ -93,12 +76,13 @@ impl Scope {
 
     /// The last parameters of a request, if it needs any.
     pub(super) fn query(&self) -> String {
-        let mut query =
-            if self.names.is_empty() { String::new() } else { format!("&partitions={}", self.list()) };
-        if self.drops_unknown_fields {
-            query += "&drop_unknown_fields=true";
-        }
-        query
+        if self.names.is_empty() { String::new() } else { format!("&partitions={}", self.list()) }
+    }
+
+    /// As [`Self::query`], for a request that writes or checks the records of this file.
+    pub(super) fn query_for(&self, file: &FileInfo) -> String {
+        let drops = self.drops_unknown_fields && file.kind.is_some();
+        self.query() + if drops { "&drop_unknown_fields=true" } else { "" }
     }
 
     /// Its partitions, without directories.

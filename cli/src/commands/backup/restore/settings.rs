@@ -6,8 +6,8 @@ use serde::Serialize;
 use tumen::http::shapes::BackupSettings;
 
 use crate::commands::backup::archive::Manifest;
-use crate::commands::backup::create::contents;
 use crate::commands::client::{CliError, Client};
+use crate::migrations::saved_settings;
 
 /// The modes, from the weakest.
 const MODES: [&str; 3] = ["async", "sync", "strong"];
@@ -20,19 +20,14 @@ pub(super) struct Difference {
     cluster: String,
 }
 
-/// Returns the settings that differ. Older backups and nodes name only two.
+/// Returns the settings that differ.
 pub(super) fn differences(client: &Client, manifest: &Manifest) -> Result<Vec<Difference>, CliError> {
     // A salvage doesn't know its cluster's settings.
     if manifest.mode.is_empty() {
         return Ok(Vec::new());
     }
-    let mut saved = manifest.settings.clone();
-    let mut present = client.get::<BackupSettings>("/backup")?.value.settings;
-    if saved.is_empty() || present.is_empty() {
-        let contents = contents(client)?;
-        saved = known_to_all(&manifest.mode, manifest.partitions);
-        present = known_to_all(&contents.mode, contents.partitions);
-    }
+    let present = client.get::<BackupSettings>("/backup")?.value.settings;
+    let saved = saved_settings(manifest, &present);
 
     let names: BTreeSet<&String> = saved.keys().chain(present.keys()).collect();
     let differing = names.into_iter().filter(|name| saved.get(*name) != present.get(*name));
@@ -44,10 +39,6 @@ pub(super) fn differences(client: &Client, manifest: &Manifest) -> Result<Vec<Di
         cluster: value_of(&present, name),
     };
     Ok(differing.map(difference).collect())
-}
-
-fn known_to_all(mode: &str, partitions: u32) -> BTreeMap<String, String> {
-    BTreeMap::from([("mode".to_owned(), mode.to_owned()), ("partitions".to_owned(), partitions.to_string())])
 }
 
 /// Warns of a cluster that promises less for its writes than that of the backup.

@@ -61,13 +61,13 @@ const ADVICE: [(Trouble, &str); 12] = [
 /// Reports each problem that any node knows of. The contacted node may have a version that knows none.
 pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (trouble, advice) in ADVICE {
+    for (problem, advice) in ADVICE {
         let reasons =
-            survey.views.values().flat_map(|view| &view.reasons).filter(|it| it.code == trouble.code());
+            survey.views.values().flat_map(|view| &view.reasons).filter(|it| it.code == problem.code());
         let by_node: BTreeMap<_, _> =
             reasons.filter_map(|it| Some((it.node.as_ref()?, &it.message))).collect();
         for (node, message) in by_node {
-            found.push(Finding::new(trouble.code(), format!("{message}."), advice).about(node));
+            found.push(Finding::new(problem.code(), format!("{message}."), advice).about(node));
         }
     }
     found
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn an_overloaded_actor_gets_both_remedies_for_half_done_work() {
-        let (_, advice) = ADVICE.iter().find(|(trouble, _)| *trouble == Trouble::Overloaded).unwrap();
+        let (_, advice) = ADVICE.iter().find(|(problem, _)| *problem == Trouble::Overloaded).unwrap();
         assert!(advice.contains("name a limit on those handlers, or let them send it a message"), "{advice}");
     }
 }

@@ -52,12 +52,7 @@ pub(crate) fn reasons(client: &Client) -> Result<Vec<HealthReason>, CliError> {
 
 /// Finds an arbiter that rejects the parts of the copy. That endangers nothing, so health has no reason for it.
 pub(super) fn missing_rights(client: &Client) -> Result<Option<Finding>, CliError> {
-    let rejection = match client.get::<ClusterArbiter>("/cluster/arbiter") {
-        Ok(response) => response.value.parts_refused,
-        // Earlier versions don't have the route.
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => None,
-        Err(reason) => return Err(reason),
-    };
+    let rejection = client.get::<ClusterArbiter>("/cluster/arbiter")?.value.parts_refused;
     let Some(reason) = rejection else { return Ok(None) };
 
     let what = format!(

@@ -15,9 +15,9 @@ const REJOINS: &str = "Do not recover the cluster. Restore the node's connection
 
 /// Differences between the views. `version` is a snapshot that every node should know by now.
 pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> Vec<Finding> {
-    let links = cut_links(survey);
+    let links = broken_links(survey);
     let mut found = link_findings(survey, &links);
-    let is_cut = |name: &str| links.iter().any(|(a, b)| *a == name || *b == name);
+    let has_broken_link = |name: &str| links.iter().any(|(a, b)| *a == name || *b == name);
     let is_up = |name: &str| cluster.nodes.iter().any(|node| node.name == name && node.state == "up");
 
     for view in survey.views.values().filter(|view| view.name != survey.contacted) {
@@ -32,7 +32,7 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
                 what,
                 "Restore the connections between them, and run `tumen doctor` again.",
             );
-        } else if is_cut(name) || !is_up(name) {
+        } else if has_broken_link(name) || !is_up(name) {
             // The broken link or the node's state explains all other differences.
         } else if let Some(reason) = &view.not_ready {
             let advice = "Retry in a moment. If the node does not become ready, read its log.";
@@ -64,7 +64,7 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
 }
 
 /// Pairs of running nodes without a connection, the smaller name first.
-fn cut_links(survey: &Survey) -> BTreeSet<(&str, &str)> {
+fn broken_links(survey: &Survey) -> BTreeSet<(&str, &str)> {
     let mut links = BTreeSet::new();
     for NodeView { name, disconnected, .. } in survey.views.values() {
         for other in disconnected.iter().filter(|other| survey.running.contains(*other)) {
@@ -141,12 +141,12 @@ pub(super) fn correct(found: &mut Vec<Finding>, cluster: &Cluster, survey: &Surv
         view.cluster_id == cluster.id && view.leader.is_some() && view.not_ready.is_none() && has_lease(view)
     };
     let serving = survey.views.values().filter(|view| view.name != survey.contacted).find(serves);
-    let is_cut_off =
+    let is_isolated =
         cluster.leader.is_none() || survey.views.get(&survey.contacted).is_some_and(|it| !has_lease(it));
 
     let runs = |finding: &Finding| finding.node.as_ref().is_some_and(|name| survey.running.contains(name));
     found.retain(|finding| finding.code != "node_unreachable" || !runs(finding));
-    if is_cut_off && let Some(NodeView { name, leader: Some(leader), .. }) = serving {
+    if is_isolated && let Some(NodeView { name, leader: Some(leader), .. }) = serving {
         // The node's reason for not being ready suggests a recovery after a while.
         found.retain(|it| !matches!(it.code, "no_leader" | "unserved" | "too_few_copies" | "not_ready"));
         let what = format!(

@@ -14,7 +14,7 @@ const RESIZE: &str = "`tumen top` shows the limit's heaviest tenants. If the pro
     raise the limit, as in `tumen limits resize NAME 40`. If permits are free, one tenant has used \
     up its share: add `--per-tenant`. Otherwise send less, or make the handlers faster.";
 
-/// Lists the limits that shed calls, if an overload persists. A node of an older version has none.
+/// Lists the limits that shed calls, if an overload persists.
 pub(super) fn findings(client: &Client, found: &[Finding]) -> Vec<Finding> {
     if !found.iter().any(|finding| finding.code == Trouble::Overloaded.code()) {
         return Vec::new();

@@ -34,7 +34,7 @@ pub(super) fn has_busy_threads(survey: &Survey, node: &str) -> bool {
 }
 
 /// Returns whether a node reports this problem. Other nodes know that even if it is too busy to send its view.
-pub(super) fn reports(survey: &Survey, node: &str, trouble: Trouble) -> bool {
+pub(super) fn reports(survey: &Survey, node: &str, problem: Trouble) -> bool {
     let mut reasons = survey.views.values().flat_map(|view| &view.reasons);
-    reasons.any(|reason| reason.code == trouble.code() && reason.node.as_deref() == Some(node))
+    reasons.any(|reason| reason.code == problem.code() && reason.node.as_deref() == Some(node))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tumen::MessageBacklog;
+use tumen::admin::MessageBacklog;
 use tumen::http::shapes::UndeliveredMessages;
 use tumen_core::entities::effects::is_effect;
 

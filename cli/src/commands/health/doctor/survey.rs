@@ -12,7 +12,6 @@ use std::time::Duration;
 use tumen::http::shapes::{Cluster, Health, Node, NodeView, NodeViews};
 
 use super::{CliError, Client};
-use crate::compat::view_of_older;
 
 /// Maximum wait for a response of a node other than the contacted one.
 const MEMBER_WITHIN: Duration = Duration::from_secs(3);
@@ -45,11 +44,7 @@ impl Survey {
     /// Queries the members of `cluster`. Only a failure of the contacted node is an error.
     pub(super) fn take(client: &Client, cluster: &Cluster) -> Result<Self, CliError> {
         let mut survey = Self::default();
-        let views = match views_at(client) {
-            // The other checks work without views.
-            Err(CliError::Unexpected { .. }) => return Ok(survey),
-            views => views?,
-        };
+        let views = views_at(client)?;
 
         if let Some(own) = views.first() {
             survey.contacted.clone_from(&own.name);
@@ -129,10 +124,5 @@ fn cause(error: &CliError) -> String {
 
 /// Returns the view of a node, followed by those that it has collected.
 fn views_at(client: &Client) -> Result<Vec<NodeView>, CliError> {
-    match client.get::<NodeViews>("/cluster/views") {
-        Ok(response) => Ok(response.value.views),
-        Err(CliError::Rejected(err)) if err.code == "not_found" => Ok(vec![view_of_older(client)?]),
-        Err(CliError::Unexpected { .. }) => Ok(vec![view_of_older(client)?]),
-        Err(err) => Err(err),
-    }
+    Ok(client.get::<NodeViews>("/cluster/views")?.value.views)
 }

@@ -34,7 +34,7 @@ pub(super) fn findings(reasons: &[HealthReason]) -> Vec<Finding> {
 /// Returns what is not a problem on its own: pauses, rejections, and failures between successes.
 pub(super) fn notes(client: &Client, cluster: &Cluster, survey: &Survey) -> Vec<String> {
     let mut notes = Vec::new();
-    // An older node has no sets.
+    // A node that has no cluster or no majority rejects these requests, and the findings say why.
     let sets = client.get::<ShardSets>("/cluster/shards").map(|it| it.value.sets).unwrap_or_default();
     for name in sets.iter().filter(|set| set.resumes_with.is_some()).map(|set| &set.name) {
         notes.push(format!("the set {name} is paused until `tumen shards resume {name}`"));

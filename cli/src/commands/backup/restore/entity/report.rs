@@ -8,9 +8,7 @@ use crate::commands::backup::archive::Archive;
 use crate::commands::backup::restore::RestoreArgs;
 use crate::commands::client::CliError;
 use crate::commands::output::{print_line, table};
-
-const UNKNOWN_KEYS: &str = "some idempotency keys of sent messages are from before 0.1.14, and don't record their messages. They \
-    are left alone, so a client's retry may be acknowledged although the restore has rolled its message back";
+use crate::migrations::KEYS_WITHOUT_MESSAGES;
 
 /// The response to `POST /backup/entity`.
 #[derive(Default, Deserialize)]
@@ -53,7 +51,7 @@ impl EntityRestoreReport {
     pub(super) fn print(&self, archive: &Archive, id: &str, args: &RestoreArgs) -> Result<(), CliError> {
         let Self { overdue, schedules, pending, unknown, unanswered, has_unknown_keys } = self;
         if *has_unknown_keys {
-            eprintln!("warning: {UNKNOWN_KEYS}");
+            eprintln!("warning: {KEYS_WITHOUT_MESSAGES}");
         }
         if args.common.json {
             let (left_out, waiting): (Vec<_>, Vec<_>) =

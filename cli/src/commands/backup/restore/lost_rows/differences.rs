@@ -45,9 +45,9 @@ impl<'a> Differences<'a> {
             Finding::Record { kind, line } => {
                 let open = match self.files.entry(kind) {
                     Entry::Occupied(open) => open.into_mut(),
-                    Entry::Vacant(place) => {
+                    Entry::Vacant(vacant) => {
                         let file = self.archive.file(&format!("{kind}.kind.jsonl.gz"))?;
-                        place.insert(OpenFile { file, lines: Vec::new(), records: 0 })
+                        vacant.insert(OpenFile { file, lines: Vec::new(), records: 0 })
                     }
                 };
                 open.lines.extend(line);
