@@ -12,7 +12,7 @@ const BLOCK_LEN: usize = 512;
 const NAME: Range<usize> = 0..100;
 const OCTAL_LEN: Range<usize> = 124..136;
 
-/// Unpacks a `.tar.gz` that holds only plain files, without folders.
+/// Unpacks a `.tar.gz` that has entries only for plain files, and creates their folders.
 pub fn unpack(archive: &Path, into: &Path) {
     let mut bytes = Vec::new();
     GzDecoder::new(File::open(archive).unwrap()).read_to_end(&mut bytes).unwrap();
@@ -22,7 +22,9 @@ pub fn unpack(archive: &Path, into: &Path) {
     while rest[0] != 0 {
         let (header, content) = rest.split_at(BLOCK_LEN);
         let len = usize::from_str_radix(text(&header[OCTAL_LEN]), 8).unwrap();
-        std::fs::write(into.join(text(&header[NAME])), &content[..len]).unwrap();
+        let path = into.join(text(&header[NAME]));
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, &content[..len]).unwrap();
         rest = &content[len.next_multiple_of(BLOCK_LEN)..];
     }
 }

@@ -1,5 +1,6 @@
 //! Clients that write through a fault, and the check that no acknowledged write is lost.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::{Cluster, Http, PATIENCE, check, wait_until};
@@ -41,8 +42,10 @@ pub fn write_during(
             let count = count.load(Ordering::SeqCst);
             check(count >= BEFORE, || format!("{count} are"))
         });
-        meanwhile(cluster);
+        // The clients must also stop after a panic, or the scope would wait for them forever.
+        let outcome = catch_unwind(AssertUnwindSafe(|| meanwhile(cluster)));
         over.store(true, Ordering::SeqCst);
+        outcome.unwrap_or_else(|panic| resume_unwind(panic));
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     })
 }

@@ -15,7 +15,7 @@ pub(crate) enum Program {
     New(&'static [&'static str]),
 }
 
-const MANUAL: Program = Program::New(&["--upgrade", "manual"]);
+pub(crate) const MANUAL: Program = Program::New(&["--upgrade", "manual"]);
 
 fn options() -> Options {
     Options::default().disks().medium_lease().small()

@@ -13,4 +13,5 @@ mod membership;
 mod names_children;
 mod names_everywhere;
 mod names_order;
+mod pinned;
 mod pubsub;
