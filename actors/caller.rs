@@ -9,16 +9,14 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tumen_core::Boot;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::request::MessageId;
 
@@ -59,9 +57,6 @@ pub struct Caller {
 pub struct Callers {
     /// Number of ids that each stripe has created.
     counts: Striped<AtomicU64>,
-    all_read_ids: AtomicBool,
-    /// The members with `Feature::TaggedFields`.
-    readers_of_fields: ArcSwap<BTreeSet<Boot>>,
     /// The methods whose handlers are cancelled when the caller is gone.
     ending_methods: OnceLock<BTreeSet<MessageId>>,
     gone: Mutex<Gone>,
@@ -155,26 +150,6 @@ impl Callers {
     #[inline]
     pub(crate) fn ends_with_caller(&self, method: MessageId) -> bool {
         self.ending_methods.get().is_some_and(|methods| methods.contains(&method))
-    }
-
-    /// Returns whether every member has `Feature::CallIds`.
-    #[inline]
-    pub(crate) fn all_read_ids(&self) -> bool {
-        self.all_read_ids.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_all_read_ids(&self, all_read_ids: bool) {
-        self.all_read_ids.store(all_read_ids, Ordering::Release);
-    }
-
-    /// Returns whether this caller reads failures as tagged fields.
-    pub(crate) fn reads_fields(&self, boot: Boot) -> bool {
-        self.readers_of_fields.load().contains(&boot)
-    }
-
-    pub(crate) fn set_members(&self, snapshot: &Snapshot) {
-        let readers = snapshot.members.iter().filter(|member| member.info.has(Feature::TaggedFields));
-        self.readers_of_fields.store(Arc::new(readers.map(|member| member.info.boot()).collect()));
     }
 
     /// Records that the caller has dropped this call. The call itself may not have arrived yet.

@@ -117,7 +117,7 @@ impl Crashes {
             _ => None,
         };
         let began = is_suspect.then(Instant::now);
-        let note = process.and_then(|process| process.file.note(Attempt { work, is_suspect }));
+        let note = process.and_then(|process| process.file.record(Attempt { work, is_suspect }));
         let polled = poll();
         drop(note);
         if let Some(began) = began {

@@ -36,7 +36,6 @@ mod worker;
 
 pub use self::indexes::comparison::{Compared, IndexRow, IndexSource};
 pub use self::indexes::index::Index;
-pub(crate) use self::indexes::index::stamp_of;
 pub use self::kind::effect::Batch;
 pub use self::kind::effect::{AttemptInfo, EffectError, EffectKind, EffectType};
 pub use self::kind::index_functions::RoundError;

@@ -29,16 +29,19 @@ pub mod call_chain;
 pub mod caller;
 pub mod calls;
 pub mod cluster;
-pub mod compat;
 pub mod crashes;
 pub mod entities;
 pub mod log_limit;
 pub mod maintenance_timer;
+pub(crate) mod migrations;
 pub mod names;
 pub mod node;
 pub mod node_supervisor;
 pub mod overload;
 pub mod partitions;
+#[path = "tests/runtime/pinned/samples.rs"]
+#[cfg(test)]
+mod pinned;
 pub mod replication;
 pub mod restore_pause;
 pub mod streams;

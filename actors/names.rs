@@ -127,7 +127,7 @@ pub struct Figures {
     /// Number of directories that this node leads.
     pub directories: usize,
     /// Number of requests that directories rejected while this node was their primary.
-    pub refused: u64,
+    pub rejected: u64,
     /// Number of restarts, after a failure of a child or of its node, in directories while this node led them.
     pub restarts: u64,
 }

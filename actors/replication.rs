@@ -44,7 +44,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::membership::start_marks::Mark;
@@ -311,7 +310,6 @@ impl Replication {
     /// Applies a new snapshot to the replicas. This must happen before any other component acts on the snapshot, so
     /// that a deposed primary sends nothing further.
     pub fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
-        self.parts.replicas.kinds().common_encoding().handle_snapshot(snapshot);
         let has_disk = |member: &Member| member.info.weight == 0 || !member.info.shows(Mark::InMemory);
         self.parts
             .storage
@@ -319,7 +317,6 @@ impl Replication {
             .iter()
             .for_each(|disk| disk.files.set_lifts_limit(snapshot.members.iter().all(has_disk)));
         self.parts.local.set_snapshot(snapshot);
-        self.parts.transfers.set_all_read_frames(snapshot.oldest_release() >= Release::V0_1_1);
 
         if self.parts.replicas.kinds().is_empty() {
             return;
@@ -334,7 +331,7 @@ impl Replication {
         self.cluster_kinds().handle_snapshot(snapshot);
         let kind_ids = self.cluster_kinds().kind_ids();
         if let Some(disk) = self.parts.storage.disk() {
-            disk.store_snapshot(snapshot, kind_ids.as_ref(), &self.parts.local.me, self.cluster_kinds());
+            disk.store_snapshot(snapshot, kind_ids.as_ref());
         }
 
         let now = self.parts.local.now();

@@ -66,7 +66,8 @@ pub enum End {
     /// The sender has terminated the stream with its own error.
     Failed(CallError),
     /// Items may be missing, for this reason.
-    Cut(String),
+    #[serde(rename = "Cut")]
+    Aborted(String),
 }
 
 /// Why the runtime aborts a stream.
@@ -104,9 +105,9 @@ pub struct Counts {
     /// Size of their buffers.
     pub bytes: u64,
     /// Streams that the node has aborted since its start.
-    pub cut: u64,
+    pub aborted: u64,
     /// Streams that the node has rejected for lack of capacity.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 /// The streams of one node. Without any, it has no task.
@@ -119,8 +120,8 @@ pub struct Streams {
     /// The number of pipes, for use without the lock.
     open: AtomicUsize,
     bytes: AtomicUsize,
-    cut: AtomicU64,
-    refused: AtomicU64,
+    aborted: AtomicU64,
+    rejected: AtomicU64,
 }
 
 #[derive(Default)]
@@ -143,8 +144,8 @@ impl Streams {
             state: Mutex::default(),
             open: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            cut: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
+            aborted: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
         });
         link::serve(&streams);
         streams
@@ -154,14 +155,14 @@ impl Streams {
     pub fn stop_reading(&self) {
         self.state.lock().is_stopping = true;
         for pipe in self.pipes().iter().filter(|pipe| pipe.is_read_here()) {
-            pipe.cut(StreamAborted::Stopping);
+            pipe.abort(StreamAborted::Stopping);
         }
     }
 
     /// Returns whether the node has capacity for another stream. If not, a rejection is counted.
     pub fn admits(&self) -> bool {
         let has_capacity = self.open.load(Ordering::Relaxed) < STREAMS_MAX;
-        self.refused.fetch_add(u64::from(!has_capacity), Ordering::Relaxed);
+        self.rejected.fetch_add(u64::from(!has_capacity), Ordering::Relaxed);
         has_capacity
     }
 
@@ -170,8 +171,8 @@ impl Streams {
         Counts {
             open: self.open.load(Ordering::Relaxed) as u64,
             bytes: self.bytes.load(Ordering::Relaxed) as u64,
-            cut: self.cut.load(Ordering::Relaxed),
-            refused: self.refused.load(Ordering::Relaxed),
+            aborted: self.aborted.load(Ordering::Relaxed),
+            rejected: self.rejected.load(Ordering::Relaxed),
         }
     }
 

@@ -4,7 +4,7 @@
 //! ```text
 //!  actor ─ watch ─▶ Watched ─ run(handler) ─▶ Run: lease, time limit, panic, injected fault
 //!    │                 └ what runs, since when ─┐
-//!    └ report, count ─▶ Overseer ◀──────────────┘
+//!    └ report, count ─▶ ActorTracker ◀──────────┘
 //!                          └─▶ Watchdog, on the control threads ─▶ log, and the node's report for health
 //! ```
 

@@ -30,7 +30,6 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome, SubscriberId, Topic};
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
@@ -104,6 +103,7 @@ struct Inner {
 
 /// Delivery counts of a message, as confirmed by the subscribed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PublishAcks {
     /// Number of subscribers on this node that received the message.
     pub local: usize,
@@ -197,9 +197,8 @@ impl Exchange {
             let Some(exchange) = Self::upgrade(&shared) else { return };
             match event {
                 Event::SessionUp { peer, session } => {
-                    let reads_rooms = peer.info.has(Feature::Presence);
                     exchange.frame_first_list(&peer.info.id, || {
-                        exchange.update(|logic| logic.handle_session_up(&peer.info.id, session, reads_rooms));
+                        exchange.update(|logic| logic.handle_session_up(&peer.info.id, session));
                     });
                 }
                 Event::SessionDown { peer, session, .. } => {
@@ -208,7 +207,7 @@ impl Exchange {
                     exchange.update_presence(&known);
                     exchange.shared.room_available.notify_waiters();
                 }
-                Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => {}
+                Event::ControlStalled { .. } | Event::Rejected { .. } | Event::DialFailed { .. } => {}
             }
         };
         members.sessions().subscribe("exchange", Arc::new(listener));

@@ -50,7 +50,7 @@ impl Outcome {
             None => Self::Ok,
             Some(CallError::Rejected(failure)) if failure.has_failed_halfway() => Self::Failed,
             Some(CallError::Rejected(failure))
-                if matches!(failure.refusal(), Some(RejectReason::Unavailable)) =>
+                if matches!(failure.rejection(), Some(RejectReason::Unavailable)) =>
             {
                 Self::Unavailable
             }

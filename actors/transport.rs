@@ -32,6 +32,7 @@ mod connections;
 mod control_lane;
 mod control_threads;
 mod cookies;
+mod credentials;
 mod data_lane;
 mod dialler;
 mod handshake;
@@ -61,6 +62,7 @@ use tokio::sync::oneshot;
 use tumen_core::cluster::transport::reachability::UnreachableAddress;
 use tumen_core::ids::{NodeBoot, NodeName};
 
+pub use self::credentials::Credentials;
 pub use bulk_stream::{BulkSink, BulkStream, ServeBulk};
 use channels::{CHANNELS, SERVICES};
 pub use channels::{CHUNK_LEN_MAX, CONTROL_LEN_MAX, Channel, DATA_LEN_MAX, SendError, Service};
@@ -422,8 +424,8 @@ impl Transport {
 
     /// Closes all sessions on the real network and blocks new ones, or allows them again. This is for demonstrations;
     /// the simulated network has its own faults.
-    pub fn cut_off(&self, is_cut_off: bool) {
-        self.backend.cut_off(is_cut_off);
+    pub fn cut_off(&self, is_isolated: bool) {
+        self.backend.cut_off(is_isolated);
     }
 
     /// Adapts each [limit of silence](tumen_core::cluster::transport::silence_limit) to the cluster's lease.

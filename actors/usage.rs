@@ -121,7 +121,8 @@ impl Usage {
     ) {
         let receiver = Receiver { actor: Some(actor), entity, method: HandlerKind::Message(method) };
         let now = Instant::now();
-        let tally = Tally { refused: 1, refused_by_node: (limit == Limit::Node).into(), ..Tally::default() };
+        let tally =
+            Tally { rejected: 1, rejected_by_node: (limit == Limit::Node).into(), ..Tally::default() };
         self.add(receiver, tally, Sample { weight: 0, begun_at: now }, now);
     }
 
@@ -171,11 +172,11 @@ impl Usage {
 
         let mut fullness = self.threads_busy();
         for UsageRow { actor, figures, .. } in methods.table.into_sorted() {
-            let is_widespread = figures.refused > 0 && self.refusing_actors(&actor) >= MANY_FROM;
-            let refused =
-                figures.share_of(if is_widespread { figures.refused } else { figures.refused_by_node });
-            if refused >= FULL_FROM {
-                fullness = fullness.max(1.0 / (1.0 - refused));
+            let is_widespread = figures.rejected > 0 && self.rejecting_actors(&actor) >= MANY_FROM;
+            let rejected =
+                figures.share_of(if is_widespread { figures.rejected } else { figures.rejected_by_node });
+            if rejected >= FULL_FROM {
+                fullness = fullness.max(1.0 / (1.0 - rejected));
             }
         }
         // A declared limit that is fully used makes the node as full as busy threads do.
@@ -185,25 +186,28 @@ impl Usage {
     /// Returns whether the node has recently shed any method, because its threads are saturated or a concurrency limit
     /// is reached.
     pub(crate) fn is_full(&self) -> bool {
-        self.records.lock().recent.count(View::Methods, &is_refused_by_node) > 0
+        self.records.lock().recent.count(View::Methods, &is_rejected_by_node) > 0
     }
 
     /// As [`Self::is_full`], for one method.
     #[cold]
     pub(crate) fn is_full_for(&self, kind: &str, method: MessageId) -> bool {
         let matches = |row: &UsageRow<Tally>| {
-            row.method == HandlerKind::Message(method) && row.actor.kind == kind && is_refused_by_node(row)
+            row.method == HandlerKind::Message(method) && row.actor.kind == kind && is_rejected_by_node(row)
         };
         self.records.lock().recent.count(View::Methods, &matches) > 0
     }
 
     /// Returns the number of actors with this role and kind that shed messages.
-    fn refusing_actors(&self, like: &ActorName) -> usize {
+    fn rejecting_actors(&self, like: &ActorName) -> usize {
         let view = if like.role == Role::Entity { View::Entities } else { View::Placed };
         let matches = |row: &UsageRow<Tally>| {
             // A sender also counts its rejected casts to actors on other nodes.
             let runs_here = row.figures.messages > 0;
-            runs_here && row.figures.refused > 0 && row.actor.role == like.role && row.actor.kind == like.kind
+            runs_here
+                && row.figures.rejected > 0
+                && row.actor.role == like.role
+                && row.actor.kind == like.kind
         };
         self.records.lock().recent.count(view, &matches)
     }
@@ -271,6 +275,6 @@ impl<'a> Receiver<'a> {
     }
 }
 
-fn is_refused_by_node(row: &UsageRow<Tally>) -> bool {
-    row.figures.share_of(row.figures.refused_by_node) >= FULL_FROM
+fn is_rejected_by_node(row: &UsageRow<Tally>) -> bool {
+    row.figures.share_of(row.figures.rejected_by_node) >= FULL_FROM
 }

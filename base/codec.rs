@@ -28,7 +28,7 @@ const MAGIC: [u8; 2] = *b"tm";
 const CODEC_FIXED: u8 = 1;
 /// bincode 1.3, variable-width integers: one byte below 251, three below 65,536.
 const CODEC_PACKED: u8 = 2;
-/// Includes the names of fields: see [`tumen_core::encoding`]. For users' values; it needs `Feature::NamedFields`.
+/// Includes the names of fields: see [`tumen_core::encoding`]. For users' values.
 const CODEC_NAMED: u8 = 3;
 /// Magic, protocol version and codec id.
 pub const HEADER_LEN: usize = 5;
@@ -313,8 +313,8 @@ mod tests {
         let value = vec![7_u8; 100];
         let len = packed_len(&value) - HEADER_LEN;
         assert!(try_pack(&value, len).is_ok());
-        let refused = try_pack(&value, len - 1).unwrap_err();
-        assert!(matches!(*refused, bincode::ErrorKind::SizeLimit), "{refused}");
+        let rejected = try_pack(&value, len - 1).unwrap_err();
+        assert!(matches!(*rejected, bincode::ErrorKind::SizeLimit), "{rejected}");
         let mut frame = BytesMut::from(&b"before"[..]);
         encode_body_into(&serde_bytes::ByteBuf::from(vec![0; FRAME_LEN_MAX]), &mut frame).unwrap_err();
         assert_eq!(&frame[..], b"before");

@@ -8,7 +8,7 @@
 //!  configuration                  read
 //! ```
 //!
-//! The consistent snapshot, called a *cut* in the code, contains each log up to where it stood at `Hold`. No later
+//! The consistent snapshot contains each log up to where it stood at `Hold`. No later
 //! entry commits before `Release`, so nothing can act on such an entry while any partition still adds to the snapshot.
 //! A write that is missing from the snapshot has therefore caused no write that is in it (B7).
 
@@ -26,7 +26,7 @@ use crate::names::{Claim, Directory, Name};
 use crate::partitions::session::key_rows::CopiedKey;
 
 /// Type of the message that contains the id of a consistent snapshot and a [`Step`].
-pub const CUT: MessageId = MessageId(0x7475_6d65_6e2e_6275);
+pub const CONSISTENT_SNAPSHOT: MessageId = MessageId(0x7475_6d65_6e2e_6275);
 /// Type of a [`KeyOrder`]. The reply is a `bool`: true if the command has to be sent again, because keys are left.
 pub const KEYS: MessageId = MessageId(0x7475_6d65_6e2e_6b79);
 /// Type of the message that contains an epoch. A primary of that epoch or an earlier one releases the partition, and a

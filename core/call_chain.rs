@@ -13,7 +13,7 @@ use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
 use crate::overload::Work;
-use crate::partitions::reject_reason::refused;
+use crate::partitions::reject_reason::runtime_rejection;
 use crate::partitions::request::CallError;
 use crate::trace_context::TraceContext;
 
@@ -227,7 +227,7 @@ impl CallChain {
 /// The error for a call from the last of these actors to the first, where each waits for the next.
 pub fn cycle_error(cycle: &[ActorLabel]) -> CallError {
     let actors: Vec<String> = cycle.iter().chain(cycle.first()).map(|actor| format!("{actor:?}")).collect();
-    refused(format!(
+    runtime_rejection(format!(
         "call cycle {}: each handler waits for the next; the last call was not carried out; make one of these calls \
          outside of a handler, or return the data in a reply",
         actors.join(" -> ")

@@ -7,6 +7,8 @@
 //!
 //! Each call has a deadline, a receiver and an id, so these need no tags. A call without anything else has no fields at all.
 
+pub mod nested;
+
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::call_chain::CallChain;

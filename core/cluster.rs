@@ -15,14 +15,13 @@
 //! | [`recovery`] | how to continue after data or a majority is lost |
 //! | [`arbiter`] | which generation may serve, if there is an external tie-breaker |
 //! | [`topics`] | how the nodes publish their own reports to each other |
-//! | [`feature`], [`transport`] | for all of these: the abilities of a node, and when to dial or close a connection |
+//! | [`transport`] | for all of these: when to dial or close a connection |
 
 pub mod arbiter;
 pub mod backup;
 pub mod configuration;
 pub mod consensus;
 pub mod deploys;
-pub mod feature;
 pub mod health;
 pub mod membership;
 pub mod placement;

@@ -35,8 +35,8 @@ pub use fingerprint::fingerprint;
 pub use positional::{decode_next, decode_positional, decode_prefix};
 pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use unknown::{
-    Container, KeptData, Place, PlaceOutcome, Rewrite, Rewrites, UnknownParts, has_unknown, keep_unknown,
-    keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,
+    Container, KeptData, Rewrite, Rewrites, SeparateOutcome, SeparateValue, UnknownParts, has_unknown,
+    keep_unknown, keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,
 };
 pub use write::{encode, encode_into};
 
@@ -58,7 +58,7 @@ fn is_byte<T>() -> bool {
 /// Encoding of a user's value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Encoding {
-    /// Fields by position, without names: bincode 1, the only encoding that a node without `Feature::NamedFields` reads.
+    /// Fields by position, without names: bincode 1. tumen's own messages have it, and so has data of format 1.
     #[default]
     Positional,
     /// Fields and variants by name.

@@ -13,6 +13,7 @@ use crate::wire::stable_hash;
 
 /// Reason why a name was rejected. Nothing changed; choose another name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum NameError {
     /// The name is empty.
     #[error("a {what} must not be empty")]
@@ -354,8 +355,7 @@ impl MessageId {
         Self(stable_hash(name.as_bytes()))
     }
 
-    /// Id of the same message type, and its reply, in the given encoding. A node without `Feature::NamedFields` does not
-    /// know the id for named fields, and therefore rejects such a message instead of misreading it.
+    /// Id of the same message type, and its reply, in the given encoding.
     #[must_use]
     pub const fn in_encoding(self, encoding: Encoding) -> Self {
         match encoding {

@@ -34,7 +34,7 @@
 //! self_checks    `check!` and `mark!`: invariants and rare branches in tumen's own tests
 //! ```
 //!
-//! [`compat`] is outside this order, and has the encodings of released versions.
+//! [`migrations`] is outside this order, and reads what versions before 0.1.14 have stored.
 //!
 //! An item lies in the lowest module that needs it. A higher one re-exports it if callers look for it there, as
 //! [`entities`] does with [`EntityRecord`](entities::EntityRecord).
@@ -51,13 +51,13 @@ pub mod backup;
 pub mod call_chain;
 pub mod call_header;
 pub mod cluster;
-pub mod compat;
 pub mod crashes;
 pub mod encoding;
 pub mod entities;
 pub mod fields;
 pub mod ids;
 pub mod load;
+pub mod migrations;
 pub mod names;
 pub mod overload;
 pub mod partitioner;

@@ -40,7 +40,8 @@ pub struct Work {
     /// Handlers a second.
     pub handled: f64,
     /// Rejected calls per second.
-    pub refused: f64,
+    #[serde(rename = "refused")]
+    pub rejected: f64,
     /// Mean number of running handlers.
     pub busy: f64,
     /// Mean number of waiting messages.
@@ -84,7 +85,7 @@ impl LoadReport {
             let sum = sums.entry((work.kind.clone(), work.reported.is_some())).or_default();
             sum.kind = work.kind;
             sum.handled += work.handled;
-            sum.refused += work.refused;
+            sum.rejected += work.rejected;
             sum.busy += work.busy;
             sum.waiting += work.waiting;
             sum.reported = work.reported.map(|load| load + sum.reported.unwrap_or(0.0));

@@ -28,16 +28,13 @@ use crate::cluster::placement::snapshot::{GroupSpec, Mode};
 use crate::ids::{GroupId, PartitionId};
 use crate::partitioner::Partitioner;
 
-// The tests of earlier versions, which `.ci/released` runs, use these paths.
-#[doc(hidden)]
-pub use self::{children::ending, children::schedules, children::shards, registry::claim};
 pub use children::specification::Specification;
 pub use registry::claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason};
 pub use registry::directory::Directory;
 pub use registry::meta::Meta;
 
+pub use self::children::arguments::Arguments;
 pub use crate::cluster::placement::directory_replicas::DIRECTORY_REPLICAS;
-pub use crate::compat::arguments::Arguments;
 pub use crate::ids::name::{self, Name, NameLenError};
 
 /// Number of partitions for names, the same in every cluster. Each partition has a directory of its own. Each one also

@@ -47,6 +47,7 @@ pub enum Partitioner {
 
 /// Reason why a key has no partition. Nothing changed; use another key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum KeyError {
     /// The group is partitioned by ranges, and the key is not an integer in decimal digits.
     #[error("key {0:?} is not a whole number of at most 64 bits, which a range partitioner requires")]
@@ -81,6 +82,7 @@ pub struct UnknownPartition {
 /// Why the number of partitions and the partitioner are incompatible. Nothing was started. Change the setting
 /// that the error message mentions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum PartitionerError {
     /// Too few or too many partitions.
     #[error("partitions is {0}, expected 1 to {PARTITIONS_MAX}")]
@@ -414,8 +416,8 @@ mod tests {
                 assert!(partitioner.parse_name(bad, 20).is_err(), "{bad}");
             }
         }
-        let refused = RANGE.parse_name("partition-3", 20).unwrap_err().to_string();
-        assert!(refused.contains("p-00000-00499") && refused.contains("p-09500-10000"), "{refused}");
+        let rejected = RANGE.parse_name("partition-3", 20).unwrap_err().to_string();
+        assert!(rejected.contains("p-00000-00499") && rejected.contains("p-09500-10000"), "{rejected}");
     }
 
     #[test]

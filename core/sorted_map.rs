@@ -37,7 +37,7 @@ pub struct SortedMap<K, V> {
 
 /// The position of an entry, or the one that it would get.
 #[derive(Clone, Copy)]
-struct Place {
+struct Position {
     chunk: usize,
     at: usize,
 }
@@ -96,7 +96,7 @@ impl<K, V> SortedMap<K, V> {
         if self.is_empty() {
             return None;
         }
-        Some(self.remove_at(Place { chunk: 0, at: 0 }))
+        Some(self.remove_at(Position { chunk: 0, at: 0 }))
     }
 
     /// Keeps the entries for which `keep` returns true. It visits them in their order.
@@ -114,7 +114,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Ok(Place { chunk, at }) = self.find(key) else { return None };
+        let Ok(Position { chunk, at }) = self.find(key) else { return None };
         Some(&self.chunks[chunk][at].1)
     }
 
@@ -123,7 +123,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Ok(Place { chunk, at }) = self.find(key) else { return None };
+        let Ok(Position { chunk, at }) = self.find(key) else { return None };
         let (key, value) = &self.chunks[chunk][at];
         Some((key, value))
     }
@@ -158,12 +158,12 @@ impl<K, V> SortedMap<K, V> {
     }
 
     /// Returns the place of the key, or as the error the place at which to insert it.
-    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Place, Place>
+    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         K: Borrow<Q>,
     {
         if self.is_empty() {
-            return Err(Place { chunk: 0, at: 0 });
+            return Err(Position { chunk: 0, at: 0 });
         }
 
         // The first chunk also takes the keys below its own.
@@ -173,16 +173,16 @@ impl<K, V> SortedMap<K, V> {
         let at = count_leading(entries.len(), |at| entries[at].0.borrow() < key);
 
         if at < entries.len() && entries[at].0.borrow().cmp(key).is_eq() {
-            return Ok(Place { chunk, at });
+            return Ok(Position { chunk, at });
         }
-        Err(Place { chunk, at })
+        Err(Position { chunk, at })
     }
 
-    fn value_at(&mut self, Place { chunk, at }: Place) -> &mut V {
+    fn value_at(&mut self, Position { chunk, at }: Position) -> &mut V {
         &mut self.chunks[chunk][at].1
     }
 
-    fn insert_at(&mut self, Place { mut chunk, mut at }: Place, key: K, value: V) -> &mut V {
+    fn insert_at(&mut self, Position { mut chunk, mut at }: Position, key: K, value: V) -> &mut V {
         const HALF: usize = CHUNK_LEN_MAX / 2;
 
         if self.is_empty() {
@@ -198,10 +198,10 @@ impl<K, V> SortedMap<K, V> {
 
         self.chunks[chunk].insert(at, (key, value));
         self.len += 1;
-        self.value_at(Place { chunk, at })
+        self.value_at(Position { chunk, at })
     }
 
-    fn remove_at(&mut self, Place { chunk, at }: Place) -> (K, V) {
+    fn remove_at(&mut self, Position { chunk, at }: Position) -> (K, V) {
         let entries = &mut self.chunks[chunk];
         let entry = entries.remove(at);
         self.len -= 1;
@@ -217,11 +217,11 @@ impl<K, V> SortedMap<K, V> {
 
     /// Takes no generic closure, so that it is compiled once for each type of map.
     fn retain_with(&mut self, keep: &mut dyn FnMut(&K, &mut V) -> bool) {
-        let mut place = Place { chunk: 0, at: 0 };
+        let mut place = Position { chunk: 0, at: 0 };
         while place.chunk < self.chunks.len() {
             let entries = &mut self.chunks[place.chunk];
             if place.at == entries.len() {
-                place = Place { chunk: place.chunk + 1, at: 0 };
+                place = Position { chunk: place.chunk + 1, at: 0 };
                 continue;
             }
 

@@ -16,9 +16,9 @@
 
 mod actor;
 mod policy;
+mod problems;
 mod streak;
 mod streak_table;
-mod troubles;
 mod work;
 
 use std::collections::VecDeque;
@@ -29,9 +29,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::actor::{ActorName, HandlerKind, Role};
 pub use self::policy::Supervision;
+pub use self::problems::{Case, Finding, ProblemReport, UnhealthyKind, shortened};
 pub use self::streak::Streak;
 pub use self::streak_table::{Sharing, StreakTable, StreakUpdate};
-pub use self::troubles::{Case, Finding, TroubleReport, TroubledKind, shortened};
 pub(crate) use self::work::LASTING;
 pub use self::work::{FailingWork, KEYS_MAX, Recovery, SUCCEEDED_AFTER, Work, WorkStreak};
 use crate::backoff::Backoff;

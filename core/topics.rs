@@ -122,8 +122,6 @@ struct ReceivedPosition {
 struct Peer {
     id: NodeBoot,
     session: u64,
-    /// False for an older node, which would reject a batch with the entry of a room.
-    reads_rooms: bool,
     queue: MessageQueue,
     /// Number of the incoming stream, and of its next batch.
     incoming_stream: u64,

@@ -19,10 +19,11 @@ use tumen::axum::extract::{Path, Query};
 use tumen::axum::response::{Html, Response};
 use tumen::axum::routing::get;
 use tumen::config::LogFormat;
+use tumen::entity::EventId;
 use tumen::http::{Socket, SocketUpgrade};
 use tumen::prelude::*;
 use tumen::topics::{Presence, Tracked};
-use tumen::{EventId, IdempotencyKey, Watched};
+use tumen::{IdempotencyKey, Watched};
 
 const NAME_LEN_MAX: usize = 40;
 const TEXT_LEN_MAX: usize = 1000;

@@ -13,8 +13,10 @@
 
 use std::time::Duration;
 
+use tumen::admin::CreateOutcome;
+use tumen::cluster::{CreatePolicy, NodeName};
+use tumen::partitions::Partition;
 use tumen::prelude::*;
-use tumen::{CreateOutcome, CreatePolicy, NodeName, Partition};
 
 /// Pause before the next attempt to create the partitions.
 const ASK_AGAIN: Duration = Duration::from_secs(1);

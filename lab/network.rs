@@ -282,9 +282,9 @@ impl Backend for SimulatedBackend {
         let mut body = BytesMut::new();
         encode(&mut body);
         let within = deadline.within();
-        let refused =
+        let rejected =
             self.network.change(|state| state.request(self.index, to, service, within, body.freeze(), done));
-        if let Err((error, done)) = refused {
+        if let Err((error, done)) = rejected {
             done.complete(Err(error.into()));
         }
     }

@@ -49,7 +49,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
             #start
             #(#of_child)*
 
-            fn register_child_methods(handlers: ::tumen::ChildHandlers<Self>) -> ::tumen::ChildHandlers<Self> {
+            fn register_child_methods(handlers: ::tumen::names::ChildHandlers<Self>) -> ::tumen::names::ChildHandlers<Self> {
                 #registrations
                 handlers
             }

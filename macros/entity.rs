@@ -92,7 +92,7 @@ fn expand_with(
             #(#of_entity)*
             #on_returned
 
-            fn register_methods(handlers: ::tumen::EntityHandlers<Self>) -> ::tumen::EntityHandlers<Self> {
+            fn register_methods(handlers: ::tumen::entity::EntityHandlers<Self>) -> ::tumen::entity::EntityHandlers<Self> {
                 #registrations
                 #effect_registrations
                 #index_registrations
@@ -164,7 +164,7 @@ fn constructor(function: &ImplItemFn) -> Option<TokenStream> {
         "create" => Some(quote_spanned!(span=> #(#cfg)* fn create(key: &str) -> Self { Self::create(key) })),
         "migrate" => Some(quote_spanned! {span=>
             #(#cfg)*
-            fn migrate(version: u32, state: ::tumen::StoredState<'_>) -> ::tumen::Result<Self> {
+            fn migrate(version: u32, state: ::tumen::worker::StoredState<'_>) -> ::tumen::Result<Self> {
                 Self::migrate(version, state).map_err(::tumen::__private::MethodError::into_error)
             }
         }),

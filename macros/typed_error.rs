@@ -55,7 +55,9 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
         let own = &variant.ident;
         let arm = display_arm(&variant, text);
         texts.push(quote!(#(#cfg)* #arm));
-        conversions.push(quote!(#(#cfg)* #ident::#own { .. } => Self::typed(#name, #status, &error),));
+        conversions.push(
+            quote!(#(#cfg)* #ident::#own { .. } => ::tumen::__private::from_variant(#name, #status, &error),),
+        );
         variants.push(variant);
     }
 

@@ -81,7 +81,7 @@ fn expand_with(
             #options
             #(#of_worker)*
 
-            fn register_worker_methods(handlers: ::tumen::WorkerHandlers<Self>) -> ::tumen::WorkerHandlers<Self> {
+            fn register_worker_methods(handlers: ::tumen::worker::WorkerHandlers<Self>) -> ::tumen::worker::WorkerHandlers<Self> {
                 #registrations
                 handlers
             }
@@ -108,7 +108,7 @@ fn replicated(Target { ty, .. }: &Target, items: &[&TraitItem], mistakes: &mut M
             fn apply(&mut self, (): ()) {}
         }
     });
-    quote_spanned!(at(ty.span())=> impl ::tumen::Replicated for #ty { #substitute #(#items)* })
+    quote_spanned!(at(ty.span())=> impl ::tumen::worker::Replicated for #ty { #substitute #(#items)* })
 }
 
 /// Returns a warning for each `cx.reply_later` and `cx.keep_reply`. An error would break programs that compiled before.

@@ -24,7 +24,7 @@ pub use crate::message::plain::{NotPlain, PlainMethod, PlainProbe};
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
 pub use crate::methods::errors::{
     ConvertBoxed, ConvertDirectly, ConvertThroughError, ConvertToText, ConvertWithSources, MethodError,
-    QuestionMark, conversion, error_schema, typed, typed_value,
+    QuestionMark, conversion, error_schema, from_variant, typed, typed_value,
 };
 pub use crate::methods::message::{
     IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault, Within,

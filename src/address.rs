@@ -36,19 +36,19 @@ impl Address {
 
     /// Parses `host:port` or `[v6]:port`. The host may be missing.
     pub(crate) fn split(text: &str) -> Result<Self, String> {
-        let refuse =
+        let reject =
             || Err("is not an address; write HOST:PORT, such as 127.0.0.1:7100 or [::1]:7100".to_owned());
-        let Some((host, port)) = text.rsplit_once(':') else { return refuse() };
+        let Some((host, port)) = text.rsplit_once(':') else { return reject() };
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let host = match bare {
             Some(v6) if v6.parse::<Ipv6Addr>().is_ok() => v6,
             None if host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_')) => {
                 host
             }
-            _ => return refuse(),
+            _ => return reject(),
         };
         if host.len() > 253 || port.is_empty() || !port.bytes().all(|b| b.is_ascii_digit()) {
-            return refuse();
+            return reject();
         }
         match port.parse() {
             Ok(port) => Ok(Self::new(host, port)),

@@ -1,4 +1,4 @@
-//! Administration of a running cluster: [`Admin`], and the arguments and results of its methods.
+//! Administration of a running cluster: [`Admin`](crate::Admin), and the arguments and results of its methods.
 //!
 //! ```no_run
 //! # async fn retire(node: tumen::Node) -> tumen::Result<()> {
@@ -25,9 +25,19 @@ pub use tumen_core::partitions::request_stats::RequestStats;
 pub use tumen_core::partitions::transfers::messages::Shown as Transfer;
 
 #[doc(inline)]
-pub use crate::node::{
-    Admin, CreateOutcome, LeaseReason, LeaseStatus, MessageBacklog, MessageCheck, MessageGap, PendingEffect,
-    ProjectionStatus, RebalanceOutcome, ReplicaComparison, SecretsReloaded, SettingChanged, SyncTask,
-    UndeliveredMessage, UpgradeOutcome,
+pub use crate::node::api::cluster::{CreateOutcome, RebalanceOutcome};
+#[doc(inline)]
+pub use crate::node::api::message_check::{MessageCheck, MessageGap};
+#[doc(inline)]
+pub use crate::node::api::replicas::{ReplicaComparison, SyncTask};
+#[doc(inline)]
+pub use crate::node::api::settings::{LeaseReason, LeaseStatus, UpgradeOutcome};
+#[doc(inline)]
+pub use crate::node::configuration::cluster_settings::SettingChanged;
+#[doc(inline)]
+pub use crate::node::messages::client::{
+    MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage,
 };
+#[doc(inline)]
+pub use crate::node::security::secrets::SecretsReloaded;
 pub use crate::reports::balance::{HotKey, LoadBalance, ProposedMove};

@@ -43,7 +43,6 @@ use crate::methods::Register;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
 #[allow(deprecated, reason = "`on_event` delivers it")]
-use crate::node::EventRecord;
 use crate::node::children::declarations::Singleton;
 use crate::node::children::shards::DeclaredSet;
 use crate::node::children::singletons::add_former_name;
@@ -271,7 +270,6 @@ impl Builder {
         await_restore(bool) |is_awaited| is_awaited.show();
         arbiter_copy(bool) |is_kept| is_kept.show();
         min_nodes(u32) |n| n.show();
-        initial_format(u32) |n| n.show();
         create(CreatePolicy) |when| when.show();
         rebalance(RebalancePolicy) |when| when.show();
         upgrade(UpgradePolicy) |when| when.show();
@@ -743,7 +741,7 @@ impl<C> Builder<C> {
     /// ```no_run
     /// # use tumen::prelude::*;
     /// use tumen::names::Resolution;
-    /// use tumen::SplitPolicy;
+    /// use tumen::cluster::SplitPolicy;
     ///
     /// // The holder with the longer value keeps the name.
     /// Node::builder("shop", "node-1").consistency(SplitPolicy::Available).resolve_conflicts(|conflict| {
@@ -798,7 +796,7 @@ impl<C> Builder<C> {
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
-    /// use tumen::EventKind;
+    /// use tumen::cluster::EventKind;
     ///
     /// Node::builder("shop", "node-1").on_cluster_event(|event| {
     ///     if let EventKind::NodeDown { node, reason } = &event.kind {
@@ -811,36 +809,12 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sends messages as the node does while a member knows no movable ids, for tumen's own tests.
-    #[cfg(feature = "testing")]
-    #[doc(hidden)]
-    pub const fn send_message_paths(mut self) -> Self {
-        self.application.always_sends_paths = true;
-        self
-    }
-
-    /// Announces all features but this one, as an older node does, for tumen's own tests.
-    #[cfg(feature = "testing")]
-    #[doc(hidden)]
-    pub const fn hide_feature(mut self, feature: tumen_core::cluster::feature::Feature) -> Self {
-        self.application.hidden_feature = Some(feature);
-        self
-    }
-
     /// Announces no release, as a node of 0.1.14 does, for tumen's own tests.
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     pub const fn hide_release(mut self) -> Self {
         self.application.release = tumen_core::cluster::deploys::release::Release::V0_1_14;
         self
-    }
-
-    /// Calls a function as [`Self::on_cluster_event`] does, with the event in the form of `GET /events`.
-    #[doc(hidden)]
-    #[deprecated(note = "use `on_cluster_event`, whose events have ids in place of text")]
-    #[allow(deprecated, reason = "both belong together")]
-    pub fn on_event(self, mut call: impl FnMut(&EventRecord) + Send + 'static) -> Self {
-        self.on_cluster_event(move |event| call(&EventRecord::of(event)))
     }
 
     /// Starts the node under your own ractor supervisor. As for any supervised actor, ractor notifies the supervisor

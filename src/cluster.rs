@@ -27,7 +27,12 @@ pub use tumen_core::{
 };
 
 #[doc(inline)]
-pub use crate::node::{
-    AssignmentsUpdated, ClusterConfig, ClusterEvent, ConfigEvent, ConfigValue, ConfigWriteEvent, EventKind,
-    MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
+pub use crate::node::api::configuration::ClusterConfig;
+#[doc(inline)]
+pub use crate::node::configuration::cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent};
+#[doc(inline)]
+pub use crate::node::health::cluster_event::{
+    ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
 };
+#[doc(inline)]
+pub use crate::node::topics::subscription::AssignmentsUpdated;

@@ -44,7 +44,7 @@ mod logic_settings;
 mod outgoing;
 mod path;
 mod rules;
-mod secret_file;
+pub(crate) mod secret_file;
 mod setting;
 mod size;
 mod value;
@@ -58,8 +58,6 @@ pub use address::{Http, HttpSeed, Listen, Seed};
 pub(crate) use data_location::{Program, path_in_variable};
 pub use layer::{Layer, Source};
 pub(crate) use rules::cluster_value;
-#[doc(hidden)]
-pub use secret_file::read_secret_file;
 pub use setting::Setting;
 pub use size::Size;
 pub use tumen_actors::transport::tls::TlsMode;

@@ -37,7 +37,7 @@ pub(crate) mod indexes;
 mod kept_decoded;
 mod registration_error;
 mod state;
-mod traits;
+pub(crate) mod traits;
 
 // rustdoc lists methods in the order of these modules.
 pub(crate) mod context;
@@ -48,16 +48,16 @@ pub(crate) mod events;
 mod schedules;
 pub(crate) mod waits;
 
-mod entity_ref;
+pub(crate) mod entity_ref;
 mod listing;
 mod sending;
 
-pub use crate::node::entities::entity_events::Watched;
+pub(crate) use crate::node::entities::entity_events::Watched;
 pub(crate) use address::check_understood;
-pub use context::EntityContext;
+pub(crate) use context::EntityContext;
+pub use effects::CancelledEffects;
 pub use effects::projections::{Change, Projected};
-pub use effects::{CancelledEffects, EffectContext, EffectContextOf, EffectId};
-pub use entity_ref::EntityRef;
+pub(crate) use entity_ref::EntityRef;
 pub use events::EntityEvents;
 pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;
@@ -65,6 +65,7 @@ pub use listing::Entities;
 pub use methods::EntityMethods;
 pub(crate) use schedules::name_of as schedule_name;
 pub use sending::{MessageFor, Returned};
-pub use traits::{Entity, EntityAsyncQuery, EntityHandler, EntityQuery};
+pub(crate) use traits::Entity;
+pub use traits::{EntityAsyncQuery, EntityHandler, EntityQuery};
 pub use tumen_core::entities::watches::events::{EventId, EventIdError};
 pub use tumen_core::entities::{KEY_LEN_MAX, REMINDERS_MAX, STATE_LEN_MAX};

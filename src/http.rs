@@ -9,7 +9,7 @@
 //! [`Builder::routes`](crate::Builder::routes) adds your own routes to this port, and [`Node::http_routes`]
 //! adds tumen's routes to your own server.
 //!
-//! The body of every error response is JSON and says whether anything changed. See [`shapes::ErrorBody`].
+//! The body of every error response is JSON and says whether anything changed.
 
 mod app;
 pub(crate) mod backup;
@@ -30,7 +30,7 @@ pub(crate) mod requests;
 mod routes;
 pub(crate) mod security;
 pub(crate) mod server;
-pub mod shapes;
+pub(crate) mod shapes;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod topics;
@@ -42,14 +42,8 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// Only for the package `tumen-cli`; they may change in every version.
-#[doc(hidden)]
-pub use self::{
-    backup::{lost_rows, salvage},
-    health::console::files::console_file,
-    security::guard::is_foreign,
-};
 pub use crate::node::security::token_role::Role;
+pub use crate::reports::events::Event;
 pub use security::access::{Access, identity, with_identity};
 pub(crate) use server::options::HttpOptions;
 #[cfg(feature = "ws")]

@@ -14,6 +14,3 @@ pub use crate::worker::kv::{
     CONTENT_TYPE_DEFAULT, CONTENT_TYPE_LEN_MAX, Change, CompareAndSet, Compared, Delete, Get, Kept, Kv,
     PAGE_LEN_MAX, Page, Precondition, Put, Scan, Stored, VALUE_LEN_MAX, Value,
 };
-
-#[doc(hidden)]
-pub use Precondition as Expected;

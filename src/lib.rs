@@ -70,8 +70,8 @@
 //!
 //! - A *partition* is a share of the keys. One node is the partition's *primary* and runs its workers. Other nodes
 //!   store additional *replicas* of the partition's state.
-//! - A [`Snapshot`] is the committed assignment of partitions to nodes. Each has a [`Version`].
-//! - An [`Epoch`] is a number that increases each time a partition gets a new primary.
+//! - A [`Snapshot`](crate::cluster::Snapshot) is the committed assignment of partitions to nodes. Each has a [`Version`](crate::cluster::Version).
+//! - An [`Epoch`](crate::partitions::Epoch) is a number that increases each time a partition gets a new primary.
 //! - A *boot* is one run of a node's process, often called an incarnation. A restarted node has the same name and a new
 //!   boot id.
 //! - A *lease* allows a node to serve requests, and the cluster's leader renews it. A node that is isolated from the
@@ -81,6 +81,8 @@
 //!   instance.
 
 #[doc(hidden)]
+pub mod __cli;
+#[doc(hidden)]
 pub mod __private;
 mod address;
 pub mod admin;
@@ -88,12 +90,9 @@ pub mod arbiter;
 mod audit;
 pub mod cluster;
 pub mod collections;
-pub(crate) mod compat;
 pub mod config;
 pub mod error;
-/// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
-pub mod https;
+mod https;
 mod index_values;
 mod json;
 pub mod kv;
@@ -101,7 +100,7 @@ pub mod limits;
 pub mod logs;
 mod message;
 pub mod methods;
-mod old_names;
+mod migrations;
 pub mod partitions;
 pub mod prelude;
 mod replies;
@@ -114,9 +113,7 @@ pub mod tasks;
 pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
-/// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
-pub mod text;
+mod text;
 mod timers;
 
 // rustdoc lists methods in the order of their modules. The blank lines keep rustfmt from sorting these.
@@ -155,69 +152,42 @@ pub use tumen_macros::typed_error;
 #[doc = include_str!("worker/macro.md")]
 pub use tumen_macros::worker;
 
-pub use self::admin::Admin;
-pub use self::entity::{EffectContext, EffectContextOf, EffectId, Entity, EntityContext, EntityRef, Watched};
-pub use self::error::{Error, Result};
-pub use self::names::{
-    Child, ChildClient, ChildContext, ChildSpec, Down, Forward, Ractor, RactorChild, Schedule,
-};
-pub use self::node::{Builder, Node};
+pub use self::builder::Builder;
+pub use self::entity::context::EntityContext;
+pub use self::entity::effects::{EffectContext, EffectContextOf, EffectId};
+pub use self::entity::entity_ref::EntityRef;
+pub use self::entity::traits::Entity;
+pub use self::error::variants::{Error, Result};
+pub use self::message::Message;
+pub use self::names::child::Child;
+pub use self::names::child_client::ChildClient;
+pub use self::names::context::ChildContext;
+pub use self::names::ractor_child::{Forward, Ractor, RactorChild};
+pub use self::names::schedules::Schedule;
+pub use self::names::spec::ChildSpec;
+pub use self::node::api::admin::Admin;
+pub use self::node::api::name_events::Down;
+pub use self::node::api::topics::Topic;
+pub use self::node::entities::entity_events::Watched;
+pub use self::node::handle::Node;
+pub use self::node::topics::topic::TopicEvent;
 pub use self::replies::ReplyTo;
-pub use self::streams::StreamTo;
-pub use self::tasks::Myself;
-pub use self::topics::{Group, Topic, TopicEvent};
-pub use self::worker::{Context, Message, Worker, WorkerRef};
+pub use self::streams::stream_to::StreamTo;
+pub use self::tasks::myself::Myself;
+pub use self::topics::group::Group;
+pub use self::worker::context::Context;
+pub use self::worker::handle::Worker;
+pub use self::worker::worker_ref::WorkerRef;
 
-// Released paths, which keep compiling. rustdoc shows these items in their modules, and new ones go only there.
+// The manual and the examples of 0.1.14 show these second paths. rustdoc shows each item in its module.
 #[doc(hidden)]
 pub use self::{
-    admin::{
-        AcceptLossOutcome, AskError, ClusterSetting, CreateOutcome, DifferenceKind, DrainProgress,
-        DrainStage, Format, InvalidSetting, InvariantReport, LeaseReason, LeaseStatus, Lineage,
-        MessageBacklog, MessageCheck, MessageGap, NotRecovered, PlannedMove, Preview, RebalanceOutcome,
-        Recovered, ReplicaComparison, RequestStats, SecretsReloaded, SettingChanged, SettingDifference,
-        Survey, SyncTask, Transfer, UndeliveredMessage, UpgradeOutcome, Violation, replica_check,
-    },
-    cluster::{
-        AssignmentsUpdated, Boot, ClusterConfig, ClusterEvent, ClusterId, ClusterName, ConfigEvent,
-        ConfigFailure, ConfigValue, ConfigVersion, ConfigWriteEvent, ConfigWriteStep, CrashDetection,
-        CreatePolicy, EventKind, ExpectedVersion, Generation, Kind, Member, NameError, NodeBoot, NodeName,
-        NotReady, RebalancePolicy, Snapshot, SplitPolicy, Term, UnixMillis, Version,
-    },
-    entity::{
-        Entities, EntityAsyncQuery, EntityEvents, EntityHandler, EntityHandlers, EntityQuery, EventId,
-        Returned,
-    },
-    http::shapes::Event,
-    names::{
-        ChildCounts, ChildError, ChildHandlers, ChildInfo, ChildRef, HostedActor, NameEvent, Receive,
-        Registration, RemoteRef, ScheduledRun,
-    },
-    node::{ActorCell, Subscription},
-    partitions::{
-        Assignment, Epoch, Fence, GroupId, GroupPlan, GroupSpec, KeyError, KeyLenError, LogPosition,
-        Partition, PartitionId, PartitionStats, Partitioner, PartitionerError, ReplicaId, ReplicaRead,
-        Replicas, RouteError, WithPosition, WorkerRegistration,
-    },
-    state::ClusterState,
-    topics::{
-        CastReport, DeliveryPermit, GroupEvent, GroupInfo, GroupReplies, Overflow, PublishAcks,
-        PublishReport, TopicInfo, TopicSubscription,
-    },
-    worker::{
-        Backup, Handle, Merge, Query, Replicated, StoredState, WorkerError, WorkerHandlers, WorkerInfo,
-    },
-};
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions delivered events in this form")]
-pub use node::EventRecord;
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions exported these names here")]
-pub use old_names::{
-    Comparison, Confirmed, Consistency, ControlReport, CopyId, CrashProof, Create, Created, Expected,
-    Failure, FullSync, Gathered, Handlers, Heard, Hosted, Ledger, LossAccepted, Members, Place, Placed,
-    Position, Published, Rebalance, Rebalanced, Receives, Registered, Reported, Sent, Taken, Told, TopicSeen,
-    equality,
+    admin::CreateOutcome,
+    cluster::{ClusterEvent, ConfigEvent, CreatePolicy, EventKind, NodeName, SplitPolicy, Term},
+    entity::EventId,
+    names::NameEvent,
+    partitions::Partition,
+    worker::{Backup, StoredState},
 };
 
 #[cfg(any(doc, doctest))]

@@ -14,13 +14,13 @@
 
 pub(crate) mod arguments;
 mod balance;
-mod child;
+pub(crate) mod child;
 mod child_handlers;
 mod child_ref;
 pub mod echo;
 mod on_demand;
-mod ractor_child;
-mod spec;
+pub(crate) mod ractor_child;
+pub(crate) mod spec;
 pub(crate) mod task_child;
 pub(crate) mod task_context;
 
@@ -36,23 +36,25 @@ mod starting;
 mod children;
 mod tree;
 
-mod schedules;
+pub(crate) mod schedules;
 mod shards;
 
 mod hosted;
 
 pub use balance::ChildBalance;
-pub use child::{Child, Receive};
-pub use child_client::ChildClient;
+pub(crate) use child::Child;
+pub use child::Receive;
+pub(crate) use child_client::ChildClient;
 pub use child_handlers::ChildHandlers;
 pub(crate) use child_handlers::child_kind;
 pub use child_ref::ChildRef;
-pub use context::ChildContext;
+pub(crate) use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
-pub use ractor_child::{Forward, Ractor, RactorChild};
 pub use saved::SavedState;
-pub use schedules::{Schedule, ScheduledRun};
-pub use spec::ChildSpec;
+pub(crate) use schedules::Schedule;
+// The manual of 0.1.14 shows these second paths.
+#[doc(hidden)]
+pub use self::{schedules::ScheduledRun, spec::ChildSpec};
 pub(crate) use tree::tree_error;
 /// The reason why a name could not be claimed, or a child could not be started. Used in
 /// [`Error::Name`](crate::Error::Name).
@@ -64,10 +66,10 @@ pub use tumen_actors::names::registry::conflicts::NameLost;
 #[doc(inline)]
 pub use tumen_actors::names::{WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 pub use tumen_core::cluster::membership::labels::NodeTraits;
-pub use tumen_core::compat::spec::Spec;
 pub use tumen_core::names::children::handover::HANDOVER_LEN_MAX;
 pub use tumen_core::names::children::needs::Needs;
 pub use tumen_core::names::children::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
+pub use tumen_core::names::children::specification::Spec;
 pub use tumen_core::names::children::tree::DEPTH_MAX;
 pub use tumen_core::names::name::NAME_LEN_MAX;
 pub use tumen_core::names::queue::{WAITING_BYTES_MAX, WAITING_MAX};
@@ -77,15 +79,13 @@ pub use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, NameL
 pub use tumen_core::supervision::Restart;
 
 #[doc(inline)]
-pub use crate::error::ChildError;
+pub use crate::node::api::name_events::NameEvent;
 #[doc(inline)]
-pub use crate::node::{ChildCounts, ChildInfo, ChildState, Down, NameEvent, Registration};
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions exported these names here")]
-pub use crate::old_names::{
-    Choice, ClaimNumber, Contender, Holder, Hosted, Lost, Placing, Receives, Rule, Stage, Winner,
-};
+pub use crate::node::api::names::ChildCounts;
+#[doc(inline)]
+pub use crate::node::children::child_states::ChildState;
+#[doc(inline)]
+pub use crate::node::children::name_client::{ChildInfo, Registration};
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,5 @@
-//! A running node. You start a node with a [`Builder`], and use it through the handle [`Node`]. [`Admin`] has
+//! A running node. You start a node with a [`Builder`](crate::Builder), and use it through the handle [`Node`].
+//! [`Admin`] has
 //! the methods for operators.
 //!
 //! ```text
@@ -36,19 +37,12 @@ pub(crate) mod topics;
 pub(crate) mod workers;
 
 // rustdoc lists the methods of `Node` in the order of these modules.
-mod api;
-mod handle;
+pub(crate) mod api;
+pub(crate) mod handle;
 
-mod hand_written;
+pub(crate) mod hand_written;
 
-pub use crate::builder::{Builder, Settings};
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions delivered events in this form")]
-pub use api::event_record::EventRecord;
-pub(crate) use api::messages::all_control_effects;
-/// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
-pub use api::signals::Signals;
+pub use crate::builder::Settings;
 pub use api::subscriptions::News;
 pub(crate) use application::{Application, NodeCell, OwnNode};
 pub(crate) use backup::worker_state::Backups;
@@ -57,9 +51,9 @@ pub(crate) use deploys::changed_methods::call_instead;
 pub(crate) use deploys::readiness::Probe;
 pub(crate) use hand_written::casts::cast_by_route;
 pub(crate) use handle::HttpRouters;
-pub use handle::Node;
+pub(crate) use handle::Node;
 pub(crate) use health::events::NotStored;
-/// Supervisor that a node can be started under. See [`Builder::under`].
+/// Supervisor that a node can be started under. See [`Builder::under`](crate::Builder::under).
 #[doc(no_inline)]
 pub use ractor::ActorCell;
 pub(crate) use security::secrets::Secrets;
@@ -70,56 +64,21 @@ pub(crate) use workers::calls::{
 };
 pub(crate) use workers::cast_backpressure::wait_for_room;
 pub(crate) use workers::local::{LocalValue, PreparedLocal, read_local};
-pub(crate) use workers::message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
+pub(crate) use workers::message_names::{Payload, is_unknown_type, with_message_name};
 pub(crate) use workers::partition_client::PartitionClient;
 
-// rustdoc shows these in the modules `admin`, `cluster`, `names`, `partitions` and `topics`.
 pub(crate) use self::assembly::Ingredients;
 pub(crate) use self::server::Server;
-#[doc(hidden)]
-pub use self::{
-    api::{
-        admin::Admin,
-        cluster::{CreateOutcome, RebalanceOutcome},
-        configuration::ClusterConfig,
-        message_check::{MessageCheck, MessageGap},
-        name_events::{Down, NameEvent},
-        names::ChildCounts,
-        replicas::{ReplicaComparison, SyncTask},
-        settings::{LeaseReason, LeaseStatus, UpgradeOutcome},
-        topics::{DeliveryPermit, Topic},
-        worker_registry::WorkerRegistration,
-    },
-    children::{
-        child_states::ChildState,
-        name_client::{ChildInfo, Registration},
-    },
-    configuration::{
-        cluster_settings::SettingChanged,
-        cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent},
-    },
-    hand_written::calls::ReplicaRead,
-    health::cluster_event::{
-        ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
-    },
-    messages::client::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage},
-    security::secrets::SecretsReloaded,
-    topics::{
-        subscription::AssignmentsUpdated,
-        topic::{TOPIC_NAME_LEN_MAX, TopicEvent, TopicSubscription},
-    },
-    workers::{
-        calls::WithPosition,
-        partition::{Location, Partition, PartitionStats, Replicas},
-    },
-};
-
-#[doc(hidden)]
-pub use crate::topics::{CastReport, Group, GroupEvent, GroupReplies};
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions exported these names here")]
-pub use crate::old_names::{
-    Comparison, Created, FullSync, Gathered, Heard, Knobs, Placed, Rebalanced, Registered, Reported, Sent,
-    Taken, Told,
-};
+pub(crate) use api::admin::Admin;
+pub(crate) use api::message_check::MessageCheck;
+pub(crate) use api::name_events::Down;
+pub(crate) use api::names::ChildCounts;
+pub(crate) use api::replicas::ReplicaComparison;
+pub(crate) use api::settings::{LeaseReason, LeaseStatus, UpgradeOutcome};
+pub(crate) use children::name_client::{ChildInfo, Registration};
+pub(crate) use configuration::cluster_wide::{ConfigEvent, ConfigValue};
+pub(crate) use hand_written::calls::ReplicaRead;
+pub(crate) use health::cluster_event::{ClusterEvent, EventKind, PartitionRef, Rejoined};
+pub(crate) use messages::client::{MessageBacklog, PendingEffect, UndeliveredMessage};
+pub(crate) use workers::calls::WithPosition;
+pub(crate) use workers::partition::{Partition, PartitionStats};

@@ -20,6 +20,10 @@ pub use tumen_core::partitions::routing::RouteError;
 pub use tumen_core::{Epoch, GroupId, PartitionId};
 
 #[doc(inline)]
-pub use crate::node::{
-    Location, Partition, PartitionStats, ReplicaRead, Replicas, WithPosition, WorkerRegistration,
-};
+pub use crate::node::api::worker_registry::WorkerRegistration;
+#[doc(inline)]
+pub use crate::node::hand_written::calls::ReplicaRead;
+#[doc(inline)]
+pub use crate::node::workers::calls::WithPosition;
+#[doc(inline)]
+pub use crate::node::workers::partition::{Location, Partition, PartitionStats, Replicas};

@@ -3,13 +3,18 @@
 pub use serde::{Deserialize, Serialize};
 
 pub use crate::cluster::AssignmentsUpdated;
-pub use crate::entity::{Entity, EntityAsyncQuery, EntityContext, EntityHandler, EntityQuery, EntityRef};
-pub use crate::error::{Error, Result};
-pub use crate::names::{Child, ChildContext, ChildRef, Receive};
-pub use crate::node::Node;
-pub use crate::worker::{Context, Handle, Merge, Message, Query, Replicated, Worker};
+pub use crate::entity::context::EntityContext;
+pub use crate::entity::entity_ref::EntityRef;
+pub use crate::entity::traits::Entity;
+pub use crate::entity::{EntityAsyncQuery, EntityHandler, EntityQuery};
+pub use crate::error::variants::{Error, Result};
+pub use crate::message::Message;
+pub use crate::names::child::Child;
+pub use crate::names::context::ChildContext;
+pub use crate::names::{ChildRef, Receive};
+pub use crate::node::handle::Node;
+pub use crate::worker::context::Context;
+pub use crate::worker::handle::Worker;
+pub use crate::worker::{Handle, Merge, Query, Replicated};
 pub use tumen_core::cluster::placement::snapshot::Mode;
 pub use tumen_core::partitions::public_error::CallError;
-
-#[doc(hidden)]
-pub use crate::old_names::Failure;

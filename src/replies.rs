@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
-use tumen_actors::caller::{self, changes};
+use tumen_actors::caller;
+use tumen_actors::caller::changes::{self, Outside};
 use tumen_actors::calls::kept_reply::{KeptReplies, KeptReply};
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
@@ -133,7 +134,7 @@ struct Keeping {
     /// The reply of the present handler, until the runtime takes it.
     present: Option<Arc<KeptReply>>,
     /// True if the current handler was rejected because there was no capacity.
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 impl Replies {
@@ -152,17 +153,19 @@ impl Replies {
 
     pub(crate) fn keep<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         let Some(Expected { reply, encoding }) = self.expected else {
-            return Err(Error::refused("no reply was kept: only a handler has one, and can keep it once"));
+            return Err(Error::runtime_rejection(
+                "no reply was kept: only a handler has one, and can keep it once",
+            ));
         };
         if reply() != TypeId::of::<R>() {
-            return Err(Error::refused(format!(
+            return Err(Error::runtime_rejection(format!(
                 "no reply was kept: the message's Reply is not {}",
                 type_name::<R>()
             )));
         }
         let keeping = &mut self.keeping.get_or_insert_default().0;
         keeping.present = keeping.all.keep();
-        keeping.is_refused = keeping.present.is_none();
+        keeping.is_rejected = keeping.present.is_none();
         let kept = keeping.present.clone().ok_or(Error::Call(PublicCallError::Overloaded))?;
         self.expected = None;
         Ok(ReplyTo { kept, encoding, reply: PhantomData })
@@ -211,9 +214,15 @@ impl Replies {
 impl Keeping {
     /// Returns the answer that takes the place of the handler's result.
     fn overrule(&mut self, error: Option<&Error>) -> Option<Reply> {
-        if std::mem::take(&mut self.is_refused)
+        if std::mem::take(&mut self.is_rejected)
             && matches!(error, Some(Error::Call(PublicCallError::Overloaded)))
         {
+            // An `async` method may have done anything before it wanted to keep its reply.
+            if changes::outside().is_some_and(|outside| outside > Outside::Nothing) {
+                return Some(Err(
+                    Error::passing("overloaded", CallError::Overloaded.to_string()).into_call_error()
+                ));
+            }
             return Some(Err(CallError::Overloaded));
         }
         if matches!(error, Some(Error::ReplyLater)) {

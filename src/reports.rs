@@ -1,4 +1,4 @@
-//! The reports that a node writes or reads itself. [`shapes`](crate::http::shapes) exports them with the other JSON types.
+//! The reports that a node writes or reads itself. `http::shapes` exports them with the other JSON types.
 
 pub(crate) mod balance;
 pub(crate) mod cluster;

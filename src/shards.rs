@@ -89,7 +89,7 @@ pub struct ShardSet {
     pub resumes_with: Option<u32>,
     /// True while instances with the previous count are stopping.
     pub is_resizing: bool,
-    /// The reason why no shard can run, such as a node with an older version.
+    /// The reason why no shard can run, such as a name that is taken.
     pub waits_for: Option<String>,
     /// The shards, by index.
     pub shards: Vec<ShardInfo>,

@@ -111,6 +111,7 @@ pub struct KvState {
 
 /// Result of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Imported {
     /// Number of keys that were written.
     pub written: u64,
@@ -162,7 +163,7 @@ impl ClusterState {
     pub fn check(&self) -> Result<()> {
         if self.format > FORMAT {
             let format = self.format;
-            return Err(Error::refused(format!(
+            return Err(Error::runtime_rejection(format!(
                 "the state has format {format}, but this version of tumen reads formats up to {FORMAT}; use a newer version"
             )));
         }

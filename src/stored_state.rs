@@ -210,11 +210,15 @@ mod tests {
         make()
     }
 
-    /// Returns the stored form of a worker with this state, in a cluster that uses this encoding.
+    /// Returns the stored form of a worker with this state. Data of format 1 has the positional encoding.
     fn stored<W: Replicated>(state: &W::Change, encoding: Encoding) -> StoredBytes {
+        let positional = crate::message::encode(state, Encoding::Positional).unwrap();
+        if encoding == Encoding::Positional {
+            return StoredBytes { format: None, bytes: positional };
+        }
         let mut machine = machine::<W>();
-        machine.apply(&crate::message::encode(state, Encoding::Positional).unwrap()).unwrap();
-        machine.write_state(encoding).unwrap()
+        machine.apply(&positional).unwrap();
+        machine.write_state().unwrap()
     }
 
     fn first() -> First {
@@ -225,11 +229,10 @@ mod tests {
     fn a_state_is_read_by_versions_with_more_fields_and_with_fewer() {
         for encoding in [Encoding::Positional, Encoding::Named] {
             let old = stored::<First>(&first(), encoding);
-            assert_eq!(old.format.is_some(), encoding == Encoding::Named, "version 0.1.0 reads it");
             let mut grown = machine::<Grown>();
             assert_eq!(grown.read_state(&old), Ok(Completeness::Complete));
             let expected = Grown { items: first().items, color: None };
-            assert_eq!(grown.write_state(encoding), Ok(stored::<Grown>(&expected, encoding)));
+            assert_eq!(grown.write_state(), Ok(stored::<Grown>(&expected, Encoding::Named)));
         }
         let new = stored::<Grown>(&Grown { color: Some("red".into()), ..Grown::default() }, Encoding::Named);
         assert_eq!(machine::<First>().read_state(&new), Ok(Completeness::Partial));
@@ -242,7 +245,7 @@ mod tests {
             assert_eq!(split.read_state(&stored::<First>(&first(), encoding)), Ok(Completeness::Complete));
             let expected = Split { items: BTreeMap::from([("ann".into(), vec![7])]) };
             // The version is always written. Without it the state would be read as the first version.
-            assert_eq!(split.write_state(encoding), Ok(stored::<Split>(&expected, Encoding::Named)));
+            assert_eq!(split.write_state(), Ok(stored::<Split>(&expected, Encoding::Named)));
         }
         let reason = machine::<First>()
             .read_state(&stored::<Split>(&Split::default(), Encoding::Named))
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn outside_of_the_runtime_snapshots_are_as_in_0_1_0() {
+    fn outside_of_the_runtime_snapshots_are_positional() {
         let mut bytes = Vec::new();
         codec::write_state(&first(), &mut bytes).unwrap();
         assert_eq!(first().snapshot().unwrap(), bytes);

@@ -31,7 +31,7 @@
 
 pub(crate) mod opening;
 mod reply_stream;
-mod stream_to;
+pub(crate) mod stream_to;
 
 pub use self::reply_stream::ReplyStream;
-pub use self::stream_to::StreamTo;
+pub(crate) use stream_to::StreamTo;

@@ -23,5 +23,5 @@ pub use tumen_core::supervision::{Role, Supervision, Trouble};
 
 pub use crate::node::children::supervision::restart::ActorId;
 pub use crate::node::children::supervision::tree::{ClusterTree, NodeTree};
-pub use crate::node::children::supervision::troubled::TroubledActor;
+pub use crate::node::children::supervision::unhealthy::TroubledActor;
 pub use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};

@@ -6,7 +6,7 @@
 //! a [`Job`], which operators can [list and control](crate::Admin::jobs).
 
 mod methods;
-mod myself;
+pub(crate) mod myself;
 
 use ractor::ActorProcessingErr;
 use tumen_actors::supervision::Failure;
@@ -14,11 +14,11 @@ use tumen_actors::tasks::SpawnError;
 
 use crate::error::{Error, Result, sources};
 
-pub use crate::names::ScheduledRun;
+pub use crate::names::schedules::ScheduledRun;
 pub use crate::names::task_context::TaskContext;
 pub use crate::node::children::jobs::status::{Job, JobState};
-pub use crate::shards::Shard;
-pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
+pub(crate) use myself::Myself;
+pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles};
 pub use tumen_core::names::children::job_run::{JobRun, RunOutcome};
 pub use tumen_core::names::children::jobs::JobForm;
 
@@ -42,8 +42,8 @@ pub(crate) fn failure_of_actor(err: &ActorProcessingErr) -> Failure {
 /// to retry.
 pub(crate) fn not_spawned(err: &SpawnError, text: String) -> Error {
     match err {
-        SpawnError::Failed(failure) if failure.is_runtime_rejection => Error::NotRunning(text),
-        _ => Error::refused(text),
+        SpawnError::Failed(failure) if failure.is_runtime_rejection => Error::NotRunning(text.into()),
+        _ => Error::runtime_rejection(text),
     }
 }
 
@@ -130,7 +130,7 @@ macro_rules! task_methods {
             $(self.$check("a task")?;)?
             let task = Box::pin(async move { $crate::tasks::outcome(task.await) });
             let spawned = self.$($spawner).+.spawn(name, watchdog, task);
-            spawned.map_err(|err| $crate::Error::refused(format!("the task {name:.255} was not started: {err}")))
+            spawned.map_err(|err| $crate::Error::runtime_rejection(format!("the task {name:.255} was not started: {err}")))
         }
 
         /// Returns a reference that a task can use to call this instance of the actor. The reference never reaches a

@@ -99,12 +99,12 @@ impl Timers {
         handler: AnyHandler,
         limit: Option<&'static str>,
     ) -> Result<()> {
-        let refused = |err: &str| Error::refused(format!("the timer {name:?} was not set: {err}"));
+        let rejected = |err: &str| Error::runtime_rejection(format!("the timer {name:?} was not set: {err}"));
         if matches!(schedule, Schedule::Every(Duration::ZERO)) {
-            return Err(refused("its period is zero"));
+            return Err(rejected("its period is zero"));
         }
 
-        let body = body.map_err(|err| refused(&format!("its message {err}")))?;
+        let body = body.map_err(|err| rejected(&format!("its message {err}")))?;
         let Some(delay) = schedule.next_delay(None) else {
             // All dates of its cron expression have passed.
             self.cancel(name);
@@ -112,7 +112,7 @@ impl Timers {
         };
 
         if !self.cancel(name) && self.all().len() >= TIMERS_MAX {
-            return Err(refused(&format!("an actor has at most {TIMERS_MAX} timers; cancel one")));
+            return Err(rejected(&format!("an actor has at most {TIMERS_MAX} timers; cancel one")));
         }
         let cause = if matches!(schedule, Schedule::After(_)) {
             call_chain::cause_of_timer()

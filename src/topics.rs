@@ -1,5 +1,5 @@
-//! Sending messages to many receivers, on all nodes. A [`Topic`] publishes values to its subscribers, and a
-//! [`Group`] calls its members. [`Presence`] lists who is online.
+//! Sending messages to many receivers, on all nodes. A [`Topic`](crate::Topic) publishes values to its subscribers, and a
+//! [`Group`](crate::Group) calls its members. [`Presence`] lists who is online.
 //!
 //! ```no_run
 //! use tumen::TopicEvent;
@@ -12,7 +12,7 @@
 //! # Ok(()) }
 //! ```
 
-mod group;
+pub(crate) mod group;
 mod presence;
 
 pub use tumen_actors::topics::{GroupInfo, PublishAcks};
@@ -20,8 +20,10 @@ pub use tumen_core::cluster::topics::Overflow;
 pub use tumen_core::topics::{PublishReport, TopicInfo};
 
 #[doc(inline)]
-pub use self::group::{CastReport, Group, GroupEvent, GroupReplies, MemberEvent};
+pub use self::group::{CastReport, GroupEvent, GroupReplies, MemberEvent};
 #[doc(inline)]
 pub use self::presence::{Presence, PresenceEntry, PresenceEvent, Tracked};
 #[doc(inline)]
-pub use crate::node::{DeliveryPermit, TOPIC_NAME_LEN_MAX, Topic, TopicEvent, TopicSubscription};
+pub use crate::node::api::topics::DeliveryPermit;
+#[doc(inline)]
+pub use crate::node::topics::topic::{TOPIC_NAME_LEN_MAX, TopicSubscription};

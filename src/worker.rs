@@ -11,7 +11,7 @@
 mod any_state;
 pub(crate) mod backup;
 pub(crate) mod context;
-mod handle;
+pub(crate) mod handle;
 mod handlers;
 pub(crate) mod kv;
 mod merge;
@@ -21,25 +21,17 @@ mod state_machine;
 mod unknown;
 pub(crate) mod worker_ref;
 
-pub use crate::message::Message;
 pub use crate::stored_state::StoredState;
 pub use backup::Backup;
-pub use context::Context;
-pub use handle::{Handle, Worker};
+pub(crate) use context::Context;
+pub use handle::Handle;
+pub(crate) use handle::Worker;
 pub use handlers::WorkerHandlers;
 pub(crate) use handlers::{WorkerKindResult, worker_kind};
 pub use merge::Merge;
 pub use replicated::{Query, Replicated};
 pub(crate) use state_machine::replicated_kind;
 pub use tumen_actors::calls::WorkerInfo;
-pub use worker_ref::WorkerRef;
-
-#[doc(inline)]
-pub use crate::error::WorkerError;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions exported these names here")]
-pub use crate::old_names::{Handlers, Place};
 
 #[cfg(test)]
 pub(crate) mod testing;

@@ -5,12 +5,7 @@
 //! ```
 //!
 //! If the process is killed, the operating system keeps what was written to a file, so replicas continue as after a pause.
-//! The files depend on the cluster's switch of formats:
-//!
-//! | Switch | Files | A change is on disk once |
-//! |---|---|---|
-//! | before | [`run_files`], as in format 2 | it is copied into `copies.redb` |
-//! | after | [`segments`], which [`replay`] reads | its segment is fsynced |
+//! A change is on disk once its [segment](segments) is fsynced. [`replay`] reads the segments.
 
 pub mod end_mark;
 pub mod records;
@@ -21,6 +16,7 @@ pub(crate) mod test_replica;
 mod versions;
 
 use std::io;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -28,18 +24,15 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tumen_base::task;
-use tumen_core::ids::{Boot, PartitionId};
+use tumen_core::ids::PartitionId;
 use tumen_core::partitions::replication::WriteNumber;
 use tumen_core::storage::Writes;
 
 use self::end_mark::EndMark;
 use self::records::{RECORD_HEADER_LEN, RecordBuffer};
 use self::segments::Segments;
-use crate::compat::run_files;
 use crate::store::write_counters::WriteCounters;
 use crate::store::{DataDir, DataFile, StoreError};
-
-const LOG_TARGET: &str = "tumen_actors::replication::store::journal";
 
 /// A buffer that has grown beyond this size is freed after it is written.
 const BUFFER_LEN_MAX: usize = 1 << 20;
@@ -47,9 +40,8 @@ const BUFFER_LEN_MAX: usize = 1 << 20;
 /// A replica whose changes go into the journal. The journal calls it under its own lock, so nobody may use the journal
 /// while holding a replica's lock.
 pub trait Journaled: Send + Sync + 'static {
-    /// Adds the replica's changes if it acknowledges before its disk has them. `is_saved_next` is true if the store
-    /// receives all changes next. Returns whether the store is now missing changes, and wasn't before.
-    fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool;
+    /// Adds the replica's changes if it acknowledges before its disk has them.
+    fn write_to_journal(&self, journal: &mut RecordBuffer);
 
     /// Adds the replica's changes to a segment. Returns the last write that the next fsync brings to the disk.
     fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber>;
@@ -59,19 +51,19 @@ pub trait Journaled: Send + Sync + 'static {
 pub struct Journal<R> {
     /// The directory of its files.
     pub dir: DataDir,
-    pub(crate) run: Boot,
     /// Boot id of the machine. Empty if it is unknown; a killed process then counts as a power cut.
     pub machine_boot: String,
-    pub(crate) writer: Mutex<JournalWriter<R>>,
+    pub(crate) writer: Mutex<JournalWriter>,
     /// Held during an fsync. It is taken before `writer`. A second caller must not return while the first one still
     /// syncs the previous segment.
     sync_lock: Mutex<()>,
     /// Number of the last record in a segment that the disk has.
     synced: AtomicU64,
     activity: WriteCounters,
+    replicas: PhantomData<R>,
 }
 
-pub(crate) struct JournalWriter<R> {
+pub(crate) struct JournalWriter {
     pub(crate) file: Arc<DataFile>,
     pub(crate) number: u64,
     /// Number of bytes in the present file.
@@ -80,37 +72,20 @@ pub(crate) struct JournalWriter<R> {
     is_broken: bool,
     /// Number of records in all files.
     pub(crate) count: u64,
-    /// Number of records in all files before the present one.
-    pub(crate) records_before: u64,
     buffer: RecordBuffer,
-    /// Replicas with changes that a run file has and the store doesn't.
-    pub(crate) ahead_of_store: Vec<Arc<R>>,
-    /// `None` before the switch of formats.
-    segments: Option<Segments>,
+    segments: Segments,
     end_mark: EndMark,
 }
 
 impl<R: Journaled> Journal<R> {
-    pub(crate) fn new(dir: DataDir, run: Boot, writer: JournalWriter<R>) -> Self {
-        let machine_boot = dir.machine_boot().unwrap_or_default();
-        let writer = Mutex::new(writer);
-        Self {
-            dir,
-            run,
-            machine_boot,
-            writer,
-            sync_lock: Mutex::default(),
-            synced: AtomicU64::new(0),
-            activity: WriteCounters::default(),
-        }
-    }
-
     /// Writes the changes of these replicas with one append. After `Ok` they survive a killed process. Replicas that
     /// acknowledge only after an fsync are left to the next batch.
     pub fn write_changes<'a>(&self, replicas: impl IntoIterator<Item = &'a Arc<R>>) -> io::Result<()> {
         // Taking and appending changes under one lock keeps the records of each replica in order.
         let mut writer = self.writer.lock();
-        writer.add_changes(replicas, false);
+        for replica in replicas {
+            replica.write_to_journal(&mut writer.buffer);
+        }
         writer.write()?;
         // The end mark is written after the records. Otherwise a kill in between would look like a lost tail (K5).
         let records = writer.count;
@@ -120,10 +95,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Records that a replica was deleted. The record is written before those of the partition's next replica.
     pub fn add_deletion(&self, partition: PartitionId) {
-        let mut writer = self.writer.lock();
-        if writer.segments.is_some() {
-            writer.buffer.add(|bytes| records::encode_deletion(bytes, partition));
-        }
+        self.writer.lock().buffer.add(|bytes| records::encode_deletion(bytes, partition));
     }
 
     /// Progress of the fsyncs. It never waits for the disk.
@@ -158,35 +130,7 @@ impl<R: Journaled> Journal<R> {
     }
 }
 
-impl<R: Journaled> JournalWriter<R> {
-    /// Continues in a file with `len` bytes.
-    pub(crate) fn new(file: DataFile, len: u64) -> Self {
-        Self {
-            file: Arc::new(file),
-            number: 0,
-            len,
-            is_broken: false,
-            count: 0,
-            records_before: 0,
-            buffer: RecordBuffer::default(),
-            ahead_of_store: Vec::new(),
-            segments: None,
-            end_mark: EndMark::default(),
-        }
-    }
-
-    pub(crate) fn add_changes<'a>(
-        &mut self,
-        replicas: impl IntoIterator<Item = &'a Arc<R>>,
-        is_saved_next: bool,
-    ) {
-        for replica in replicas {
-            if replica.write_to_journal(&mut self.buffer, is_saved_next) {
-                self.ahead_of_store.push(Arc::clone(replica));
-            }
-        }
-    }
-
+impl JournalWriter {
     pub(crate) fn write(&mut self) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::other("an earlier write of the replica journal failed"));
@@ -196,12 +140,7 @@ impl<R: Journaled> JournalWriter<R> {
             return Ok(());
         }
         let mut bytes = std::mem::take(&mut self.buffer.bytes);
-        match &self.segments {
-            Some(segments) => {
-                write_checksums(&mut bytes, self.count, |number, it| segments.checksum(number, it));
-            }
-            None => write_checksums(&mut bytes, self.count, run_files::checksum),
-        }
+        write_checksums(&mut bytes, self.count, |number, it| self.segments.checksum(number, it));
         let result = self.append(&bytes);
         bytes.clear();
         self.buffer.bytes = if bytes.capacity() > BUFFER_LEN_MAX { BytesMut::new() } else { bytes };
@@ -232,7 +171,7 @@ pub(crate) fn write_checksums(mut records: &mut [u8], mut number: u64, checksum:
 pub(crate) fn unless_out_of_files<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
-            tracing::warn!(target: LOG_TARGET, %error, "journal cannot open a new file and continues in its current one; raise the limit of open files");
+            tracing::warn!(%error, "journal cannot open a new file and continues in its current one; raise the limit of open files");
             Ok(None)
         }
         result => result.map(Some),

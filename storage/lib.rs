@@ -5,11 +5,11 @@
 //! | [`store`] | the data directory, and checksummed records in redb files |
 //! | [`table`] | the rows of one replica, in memory and in sorted files |
 //! | [`journal`] | the logs of all replicas |
-//! | [`compat`] | the files and records of released versions |
+//! | [`migrations`] | the files and records of earlier formats |
 //!
 //! Log lines name a target below `tumen_actors`, because users' log filters select them by it.
 
-pub mod compat;
 pub mod journal;
+pub mod migrations;
 pub mod store;
 pub mod table;

@@ -133,9 +133,9 @@ pub fn of_query<T>(query: impl FnOnce() -> Result<T, CallError>) -> Result<T, Ca
     response.map_err(|error| changes.outside().add_to(error))
 }
 
-/// Runs one of the application's own HTTP routes, which counts as a handler.
-pub async fn of_route<F: Future>(route: F) -> F::Output {
-    super::scope(None, &mut HandlerChanges::default(), pin!(route)).await
+/// Runs code of the application that counts as a handler: one of its HTTP routes, or an attempt of an effect.
+pub async fn of_future<F: Future>(future: F) -> F::Output {
+    super::scope(None, &mut HandlerChanges::default(), pin!(future)).await
 }
 
 #[inline]
@@ -150,7 +150,7 @@ impl Outside {
     /// Marks a handler's error with the changes that the handler may have made.
     #[cold]
     pub(crate) fn add_to(self, error: CallError) -> CallError {
-        let is_rejection = matches!(&error, CallError::Rejected(failure) if failure.refusal().is_none());
+        let is_rejection = matches!(&error, CallError::Rejected(failure) if failure.rejection().is_none());
         match self {
             Self::Nothing => error,
             Self::UnseenByOthers if is_rejection => error.after_change(),

@@ -81,7 +81,6 @@ impl CallIds {
         into: &mut BytesMut,
         header: impl FnOnce(MessageId, &mut BytesMut),
     ) {
-        let id = if self.actor_tracker.callers().all_read_ids() { id } else { None };
         header(if id.is_some() { WITH_ID } else { message }, into);
         if let Some(id) = id {
             into.extend_from_slice(
@@ -103,7 +102,7 @@ impl CallIds {
     pub(crate) fn report_dropped(&self, id: CallId, receiver: Option<&NodeBoot>) {
         let callers = self.actor_tracker.callers();
         callers.handle_dropped(id);
-        if !callers.all_read_ids() || receiver.is_some_and(|node| node.boot == self.boot) {
+        if receiver.is_some_and(|node| node.boot == self.boot) {
             return;
         }
         let Ok(runtime) = Handle::try_current() else { return };

@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::{MonotonicTime, SortedMap};
 
-/// Type of a message that contains a [`BatchPlace`], and then a cast with its details. The value must never change.
+/// Type of a message that contains a [`BatchPosition`], and then a cast with its details. The value must never change.
 pub(crate) const IN_BATCH: MessageId = MessageId(0x7475_6d65_6e2e_6962);
 
 /// After this time, a worker rejects the rest of a batch or run, so that slow casts don't delay the worker's other
@@ -18,7 +18,7 @@ pub(crate) const BATCH_WITHIN: Duration = Duration::from_millis(10);
 
 /// The position of a cast in its batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchPlace {
+pub(crate) struct BatchPosition {
     /// A random number that identifies the batch.
     pub(crate) batch: u64,
     pub(crate) index: u32,
@@ -35,7 +35,7 @@ struct Progress {
     succeeded: u32,
 }
 
-impl BatchPlace {
+impl BatchPosition {
     /// Returns the body of an [`IN_BATCH`] message.
     pub(crate) fn wrap(self, with_details: &[u8]) -> Bytes {
         let mut into = BytesMut::with_capacity(with_details.len() + size_of::<Self>());
@@ -53,7 +53,11 @@ impl BatchPlace {
 
 impl CastOrder {
     /// Returns whether this cast may run now.
-    pub(crate) fn admit(&mut self, now: MonotonicTime, BatchPlace { batch, index }: BatchPlace) -> bool {
+    pub(crate) fn admit(
+        &mut self,
+        now: MonotonicTime,
+        BatchPosition { batch, index }: BatchPosition,
+    ) -> bool {
         let has_time = |progress: &Progress| now.since(progress.begun_at) < BATCH_WITHIN;
         if index == 0 {
             self.batches.retain(|_, progress| has_time(progress));
@@ -63,7 +67,7 @@ impl CastOrder {
     }
 
     /// Lets the batch's next cast run. Call this once the handler has succeeded, and its reply is logged or sent.
-    pub(crate) fn handle_succeeded(&mut self, place: BatchPlace) {
+    pub(crate) fn handle_succeeded(&mut self, place: BatchPosition) {
         if let Some(progress) = self.batches.get_mut(&place.batch) {
             progress.succeeded += 1;
         }

@@ -18,11 +18,11 @@ use bytes::{Buf, BufMut, Bytes};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::call_chain::CallChain;
+use tumen_core::call_header::nested;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
-use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::RequestOutcome;
 use tumen_core::partitions::session::RequestVerdict;
@@ -31,16 +31,16 @@ use tumen_core::partitions::session::keys::KeyNote;
 
 use super::body::{Body, PlainBody};
 use super::call_ids::{self, WITH_ID};
-use super::cast_order::{BatchPlace, IN_BATCH};
+use super::cast_order::{BatchPosition, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd};
 use super::inbox::ReplySender;
 use super::local_reply::LocalReply;
-use super::mailbox::MailboxPlace;
+use super::mailbox::MailboxSlot;
 use super::request_counters::PartitionCounters;
 use crate::caller::CallId;
 use crate::caller::changes::Outside;
 use crate::codec;
-use crate::overload::backlog::Place;
+use crate::overload::backlog::BacklogEntry;
 use crate::overload::limits::Watch;
 use crate::overload::queue_budget::{
     Charge, PAGE, QueueBudget, QueueLoad, QueueStep, SHORT_QUEUE, queued_size,
@@ -181,24 +181,22 @@ pub struct Delivery {
     /// The call's routing key, if the sender included it. Boxed, because few messages have one.
     pub(crate) key: Option<Box<Bytes>>,
     /// Set for a cast that travels in a batch.
-    pub(crate) batch_place: Option<Box<BatchPlace>>,
+    pub(crate) batch_position: Option<Box<BatchPosition>>,
     /// The casts that follow this one in its run.
     run: Option<Box<CastRun>>,
     /// True if the runtime rejected the message. The idempotency key then stays unused, unless [`Self::outside`]
     /// forbids running the handler again.
-    pub(crate) is_refused: bool,
+    pub(crate) is_rejected: bool,
     /// How much of its partition's log the reply depends on. Only a query of one key narrows it.
     pub(crate) seen: crate::table::Seen,
     /// What the message's handler may have done outside its actor.
     pub(crate) outside: Outside,
-    /// True if the message comes from another node that reads failures as tagged fields.
-    pub(crate) reads_fields: bool,
     /// The message's slot in the mailbox of a child or a hosted actor. Freed when the handler begins.
-    pub(crate) place: Option<MailboxPlace>,
+    pub(crate) place: Option<MailboxSlot>,
     /// The bytes that the message is charged in the queue of a worker or an entity. Freed when the handler begins.
     pub(crate) charge: Option<Box<Charge>>,
     /// Set while the message counts towards the backlog of an actor with slow handlers.
-    pub(crate) turn: Option<Box<Place>>,
+    pub(crate) turn: Option<Box<BacklogEntry>>,
     /// Set while the handler runs, if calls to this method have recently timed out on this node.
     watch: Option<Box<Watch>>,
     /// The id under which the caller reports that it has dropped the call.
@@ -262,12 +260,11 @@ impl Delivery {
             callers: CallChain::EMPTY,
             key_note: None,
             key: None,
-            batch_place: None,
+            batch_position: None,
             run: None,
-            is_refused: false,
+            is_rejected: false,
             seen: crate::table::Seen::Logged,
             outside: Outside::Nothing,
-            reads_fields: false,
             place: None,
             charge: None,
             turn: None,
@@ -420,10 +417,10 @@ impl Delivery {
     fn unwrap_fields(&mut self) -> Result<(), CallError> {
         let unwrapped = match self.message {
             WITH_HEADER => CallHeader::unwrap(&mut self.body),
-            older => old_header::unwrap(older, &mut self.body),
+            outer => nested::unwrap(outer, &mut self.body),
         };
         let (message, header) = unwrapped.map_err(|err| {
-            refused(format!("the receiver's node can't read the call, so it did not run: {err}"))
+            runtime_rejection(format!("the receiver's node can't read the call, so it did not run: {err}"))
         })?;
         self.message = message;
         self.set_header(header);
@@ -446,10 +443,10 @@ impl Delivery {
             self.unwrap_run();
         }
         if self.message == IN_BATCH
-            && let Some(place) = BatchPlace::unwrap(&mut self.body)
-            && let Some((message, key, is_cast)) = old_header::unwrap_details(&mut self.body)
+            && let Some(place) = BatchPosition::unwrap(&mut self.body)
+            && let Some((message, key, is_cast)) = nested::unwrap_details(&mut self.body)
         {
-            self.batch_place = Some(Box::new(place));
+            self.batch_position = Some(Box::new(place));
             self.message = message;
             self.set_key(key);
             self.is_cast = is_cast;
@@ -584,7 +581,7 @@ impl Delivery {
         if let AttemptOutcome::Reply(Err(error)) | AttemptOutcome::Final(error) = &mut outcome {
             self.add_changes_to(error);
             if matches!(self.reply_target, Some(ReplyTarget::Remote(_))) {
-                *error = error.clone().for_peer(self.reads_fields);
+                *error = error.clone().for_peer();
             }
         }
         if let Some(run) = self.run.take() {
@@ -609,7 +606,7 @@ impl Delivery {
 /// Returns whether a message of this type begins with a [`CallHeader`].
 #[inline]
 pub(crate) fn has_fields(message: MessageId) -> bool {
-    message == WITH_HEADER || old_header::is_wrapped(message)
+    message == WITH_HEADER || nested::is_wrapped(message)
 }
 
 impl From<TaskMessage> for Delivery {

@@ -22,9 +22,9 @@ pub(crate) enum DropReason {
     Interrupted,
     /// The cast was returned after later messages had already reached the next instance.
     Overtaken,
-    /// The mailbox was full on a node without `Feature::Supervision`.
+    /// The mailbox or the sender's queue was full.
     MailboxFull,
-    /// A node without `Feature::Supervision` did not handle the cast within the call timeout.
+    /// The cast was not handled within the call timeout.
     Expired,
 }
 

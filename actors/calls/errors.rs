@@ -60,5 +60,5 @@ pub enum MergeError {
     UnreadableChange(tumen_core::encoding::Error),
     /// A change can't be encoded or committed.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }

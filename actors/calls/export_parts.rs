@@ -120,11 +120,16 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
 }
 
 /// Returns a stored message together with its id, if it has one.
-pub(crate) fn with_id(table: &Table, location: MessageLocation, number: Number, letter: Bytes) -> Bytes {
+pub(crate) fn with_id(
+    table: &Table,
+    location: MessageLocation,
+    number: Number,
+    sent_message: Bytes,
+) -> Bytes {
     // If the id is unreadable, the message is still exported.
     match table.item(location.id_collection(), &location.id_key(number)) {
-        Ok(Some(id)) => DurableMessage::with_id(letter, id.value()),
-        Ok(None) | Err(_) => letter,
+        Ok(Some(id)) => DurableMessage::with_id(sent_message, id.value()),
+        Ok(None) | Err(_) => sent_message,
     }
 }
 
@@ -151,29 +156,31 @@ pub(crate) fn all_parts(
     let rows = MessageLocation::COLLECTIONS
         .into_iter()
         .flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
-    let letters = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
+    let sent_messages = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
         let row = match scanned {
             Ok(Scanned::Row(row)) => row,
             Ok(Scanned::Gap(_)) => return Some(Ok(encode_gap("delayed messages or dead letters"))),
             Err(error) => return Some(Err(error.into())),
         };
         let (location, number) = MessageLocation::of_key(collection, row.key())?;
-        let letter = with_id(&table, location, number, Bytes::copy_from_slice(row.value()));
+        let sent_message = with_id(&table, location, number, Bytes::copy_from_slice(row.value()));
         let part = match location {
             MessageLocation::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
             MessageLocation::Outbox(_) => ExportPart::of_durable_message(
                 MessageLocation::Inbox,
                 Number::restored(false, partition, nth),
-                &letter,
+                &sent_message,
             ),
-            location => {
-                ExportPart::of_durable_message(location, Number::restored(true, partition, nth), &letter)
-            }
+            location => ExportPart::of_durable_message(
+                location,
+                Number::restored(true, partition, nth),
+                &sent_message,
+            ),
         };
         Some(part.ok_or_else(|| {
             CallError::Rejected("the request for an entity is malformed; nothing changed".into())
         }))
     });
 
-    entities.chain(letters)
+    entities.chain(sent_messages)
 }

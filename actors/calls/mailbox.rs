@@ -1,4 +1,4 @@
-//! Limits the number of messages that wait for a child or a hosted actor. Each message carries a [`MailboxPlace`]
+//! Limits the number of messages that wait for a child or a hosted actor. Each message carries a [`MailboxSlot`]
 //! guard, so the count stays correct wherever the message waits and however it is disposed of.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +30,7 @@ pub(crate) struct Mailbox {
 
 /// One message's slot in a mailbox. Dropping it frees the slot.
 #[derive(Debug)]
-pub(crate) struct MailboxPlace {
+pub(crate) struct MailboxSlot {
     pub(crate) mailbox: Arc<Mailbox>,
     size: u32,
     is_sampled: bool,
@@ -53,17 +53,17 @@ impl Mailbox {
         entry: QueueStep,
         body_len: usize,
         actor_tracker: &ActorTracker,
-    ) -> Option<MailboxPlace> {
+    ) -> Option<MailboxSlot> {
         let size = queued_size(body_len);
         let Some(ahead) = self.load.add(actor_tracker.queue_budget(), entry, size, MAILBOX_LEN_MAX) else {
             self.record_overload(actor_tracker);
             return None;
         };
         let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, actor_tracker));
-        Some(MailboxPlace { mailbox: self, size: size as u32, is_sampled })
+        Some(MailboxSlot { mailbox: self, size: size as u32, is_sampled })
     }
 
-    /// Counts a cast that carries no [`MailboxPlace`]. `false`: the mailbox is full.
+    /// Counts a cast that carries no [`MailboxSlot`]. `false`: the mailbox is full.
     #[inline]
     pub(crate) fn grow(&self, body_len: usize, actor_tracker: &ActorTracker) -> bool {
         self.load
@@ -131,7 +131,7 @@ impl Mailbox {
     }
 }
 
-impl MailboxPlace {
+impl MailboxSlot {
     /// Gives this place to its message, or rejects a call to which the actor can't reply in time.
     #[inline(always)]
     pub(crate) fn admit(
@@ -155,7 +155,7 @@ impl MailboxPlace {
     }
 }
 
-impl Drop for MailboxPlace {
+impl Drop for MailboxSlot {
     fn drop(&mut self) {
         if self.is_sampled {
             *self.mailbox.sampled_deadline.lock() = None;

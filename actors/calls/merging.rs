@@ -28,7 +28,7 @@ pub struct MergeCounts {
     /// States that this node sent and that a primary merged.
     pub transferred: u64,
     /// States that this node sent and that can never be merged. Each is logged as an error.
-    pub refused: u64,
+    pub rejected: u64,
     /// States that primaries on this node received and merged.
     pub merged: u64,
     /// Number of changes that these merges made.
@@ -45,7 +45,7 @@ pub struct MergeCounters(Arc<AtomicCounts>);
 #[derive(Debug, Default)]
 struct AtomicCounts {
     transferred: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     merged: AtomicU64,
     changes: AtomicU64,
     dropped: AtomicU64,
@@ -53,7 +53,7 @@ struct AtomicCounts {
 
 impl MergeCounters {
     pub(crate) fn record_transfer(&self, is_merged: bool) {
-        let count = if is_merged { &self.0.transferred } else { &self.0.refused };
+        let count = if is_merged { &self.0.transferred } else { &self.0.rejected };
         count.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -69,10 +69,10 @@ impl MergeCounters {
     /// Counts so far.
     pub fn read(&self) -> MergeCounts {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let AtomicCounts { transferred, refused, merged, changes, dropped } = &*self.0;
+        let AtomicCounts { transferred, rejected, merged, changes, dropped } = &*self.0;
         MergeCounts {
             transferred: read(transferred),
-            refused: read(refused),
+            rejected: read(rejected),
             merged: read(merged),
             changes: read(changes),
             dropped: read(dropped),

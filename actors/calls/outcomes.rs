@@ -1,8 +1,12 @@
 //! Counts the outcomes of this node's calls, by receiving node and kind. [`tumen_core::cluster::health::outcomes`]
 //! evaluates the counts.
 //!
-//! A successful call makes two atomic additions to one per-thread counter. It takes no lock, and uses the number of the
-//! current evaluation round instead of reading the clock.
+//! A *receiver* is a kind of actor on one node. Each has a slot with counters in a fixed hash table. Health collects and
+//! resets the counters at a fixed interval, which is a *round*. A call is *late* if it is still open after
+//! [`LATE_ROUNDS`] rounds.
+//!
+//! Every call passes through here. So a successful one takes no lock, and makes only two atomic additions to a
+//! per-thread counter. It uses the number of the round instead of reading the clock.
 
 use std::fmt::Display;
 use std::hash::BuildHasher;
@@ -26,11 +30,11 @@ use crate::transport::Deadline;
 
 /// Number of slots in the table, and so of receivers that are counted separately. Each slot takes 2 KiB after its first
 /// call.
-const PLACES: usize = 2048;
+const SLOTS: usize = 2048;
 /// Number of slots that are probed for one receiver. If all are taken, the receiver is counted under [`OTHERS`].
 const PROBES: usize = 8;
 /// The extra slot for receivers that have no slot of their own.
-const OTHERS: usize = PLACES;
+const OTHERS: usize = SLOTS;
 /// The key of a free slot.
 const FREE: u64 = 0;
 
@@ -38,25 +42,25 @@ const FREE: u64 = 0;
 /// only a few keys.
 const KEY_ROUNDS: u32 = 120;
 
-/// Size of a ring of counters. A call that can become late uses the counter of the round in which it began, and
-/// completes before that counter is reused.
-const RING: u32 = 15;
+/// Number of counters that a slot uses in turn, one for each round. A call that can become late uses the counter of the
+/// round in which it began, so the counter tells its age. It completes before that counter is reused.
+const RING_LEN: u32 = 15;
 /// The counter of all other calls.
-const NEVER_LATE: u32 = RING;
+const NEVER_LATE: u32 = RING_LEN;
 /// A counter has the number of open calls in its lower 32 bits, and the number of completed calls in its upper 32 bits.
 const ONE_ANSWERED: u64 = 1 << 32;
 
 /// The outcomes of the calls that the application makes on one node.
 pub struct CallOutcomes {
     round: AtomicU32,
-    places: Box<[Place]>,
+    slots: Box<[Slot]>,
     /// The slots in use. A slot's key changes only under this lock.
-    tenants: Mutex<Vec<Tenant>>,
+    used_slots: Mutex<Vec<UsedSlot>>,
     verdict: Mutex<Verdict>,
 }
 
 #[derive(Default)]
-struct Place {
+struct Slot {
     /// Hash of the slot's receiver.
     key: AtomicU64,
     counters: OnceLock<Box<Counters>>,
@@ -64,8 +68,10 @@ struct Place {
 
 #[derive(Default)]
 struct Counters {
-    calls: Striped<[AtomicU64; RING as usize + 1]>,
+    /// The open and the answered calls, by the round in which they began.
+    calls: Striped<[AtomicU64; RING_LEN as usize + 1]>,
     failed: AtomicU32,
+    /// The longest time that a failed call has waited.
     waited_rounds: AtomicU32,
     has_late_answer: AtomicBool,
     failed_keys: Mutex<FailedKeys>,
@@ -88,8 +94,8 @@ pub struct FailingKeys {
     pub example: String,
 }
 
-struct Tenant {
-    place: usize,
+struct UsedSlot {
+    slot: usize,
     receiver: Receiver,
     idle_rounds: usize,
 }
@@ -116,7 +122,7 @@ pub(crate) struct CountedCall<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct CallEntry {
     round: u32,
-    place: u16,
+    slot: u16,
     stripe: u8,
     may_be_late: bool,
 }
@@ -142,8 +148,8 @@ impl CallOutcomes {
         let others = Receiver { node: None, role: "actor", kind: "(other)".into() };
         Self {
             round: AtomicU32::new(0),
-            places: (0..=OTHERS).map(|_| Place::default()).collect(),
-            tenants: Mutex::new(vec![Tenant { place: OTHERS, receiver: others, idle_rounds: 0 }]),
+            slots: (0..=OTHERS).map(|_| Slot::default()).collect(),
+            used_slots: Mutex::new(vec![UsedSlot { slot: OTHERS, receiver: others, idle_rounds: 0 }]),
             verdict: Mutex::default(),
         }
     }
@@ -155,8 +161,8 @@ impl CallOutcomes {
 
     /// Returns the keys for which calls have failed, so that one bad record can be told from an outage.
     pub fn failing_keys(&self, receiver: &Receiver) -> Option<FailingKeys> {
-        let place = self.tenants.lock().iter().find(|it| it.receiver == *receiver)?.place;
-        let failed = self.places[place].counters.get()?.failed_keys.lock();
+        let slot = self.used_slots.lock().iter().find(|it| it.receiver == *receiver)?.slot;
+        let failed = self.slots[slot].counters.get()?.failed_keys.lock();
         let round = self.round.load(Relaxed);
         let count = failed.ids.iter().filter(|(_, at)| round.saturating_sub(*at) < KEY_ROUNDS).count();
         (count > 0).then(|| FailingKeys { count, example: failed.example.clone() })
@@ -171,8 +177,8 @@ impl CallOutcomes {
         deadline: Deadline,
     ) -> CountedCall<'_> {
         let ReceiverKey(key) = ReceiverKey::new(node, role, kind);
-        let place = self.find(key, key).unwrap_or_else(|| self.take_place(key, node, role, kind));
-        self.begin_at(place, deadline)
+        let slot = self.find(key, key).unwrap_or_else(|| self.take_slot(key, node, role, kind));
+        self.begin_at(slot, deadline)
     }
 
     /// The same by the receiver's key. `None`: the receiver has no counters at present, so [`Self::begin`] has to create them.
@@ -186,10 +192,10 @@ impl CallOutcomes {
     }
 
     #[inline(always)]
-    fn begin_at(&self, place: usize, deadline: Deadline) -> CountedCall<'_> {
+    fn begin_at(&self, slot: usize, deadline: Deadline) -> CountedCall<'_> {
         let entry = CallEntry {
             round: self.round.load(Relaxed),
-            place: place as u16,
+            slot: slot as u16,
             stripe: own_stripe() as u8,
             may_be_late: deadline.within() <= LATE_DEADLINE_MAX,
         };
@@ -209,22 +215,22 @@ impl CallOutcomes {
     pub(crate) fn end_round(&self, outcomes: &mut Outcomes) -> Verdict {
         let round = self.round.fetch_add(1, Relaxed) + 1;
         let mut tallies = Vec::new();
-        self.tenants.lock().retain_mut(|tenant| {
-            let place = &self.places[tenant.place];
-            let tally = place.counters.get().and_then(|counters| counters.take(round));
-            tenant.idle_rounds = if tally.is_some() { 0 } else { tenant.idle_rounds + 1 };
-            if tenant.idle_rounds < KEPT_ROUNDS {
-                tallies.push((tenant.receiver.clone(), tally.unwrap_or_default()));
+        self.used_slots.lock().retain_mut(|used| {
+            let slot = &self.slots[used.slot];
+            let tally = slot.counters.get().and_then(|counters| counters.take(round));
+            used.idle_rounds = if tally.is_some() { 0 } else { used.idle_rounds + 1 };
+            if used.idle_rounds < KEPT_ROUNDS {
+                tallies.push((used.receiver.clone(), tally.unwrap_or_default()));
                 return true;
             }
 
             // A call that has just found this slot may be counted for the slot's next receiver. That is harmless,
             // because one call can't change a verdict.
-            place.key.store(FREE, Relaxed);
-            if let Some(counters) = place.counters.get() {
+            slot.key.store(FREE, Relaxed);
+            if let Some(counters) = slot.counters.get() {
                 counters.failed_keys.lock().ids.clear();
             }
-            tenant.place == OTHERS
+            used.slot == OTHERS
         });
 
         let verdict = outcomes.handle_round(tallies);
@@ -235,28 +241,28 @@ impl CallOutcomes {
     /// Probes the slots for `key`, and returns the first one that contains `wanted`.
     #[inline]
     fn find(&self, key: u64, wanted: u64) -> Option<usize> {
-        let first = key as usize % (PLACES - PROBES);
-        (first..first + PROBES).find(|at| self.places[*at].key.load(Relaxed) == wanted)
+        let first = key as usize % (SLOTS - PROBES);
+        (first..first + PROBES).find(|at| self.slots[*at].key.load(Relaxed) == wanted)
     }
 
     #[cold]
-    fn take_place(&self, key: u64, node: Option<&NodeName>, role: Role, kind: &[u8]) -> usize {
+    fn take_slot(&self, key: u64, node: Option<&NodeName>, role: Role, kind: &[u8]) -> usize {
         // Every call to a receiver without a slot gets here, so this check must not take the lock.
         if self.find(key, FREE).is_none() {
             return OTHERS;
         }
 
-        let mut tenants = self.tenants.lock();
-        if let Some(place) = self.find(key, key) {
-            return place;
+        let mut used_slots = self.used_slots.lock();
+        if let Some(slot) = self.find(key, key) {
+            return slot;
         }
-        let Some(place) = self.find(key, FREE) else { return OTHERS };
+        let Some(slot) = self.find(key, FREE) else { return OTHERS };
 
         let kind = String::from_utf8_lossy(kind).into_owned();
         let receiver = Receiver { node: node.cloned(), role: role.as_str(), kind };
-        tenants.push(Tenant { place, receiver, idle_rounds: 0 });
-        self.places[place].key.store(key, Relaxed);
-        place
+        used_slots.push(UsedSlot { slot, receiver, idle_rounds: 0 });
+        self.slots[slot].key.store(key, Relaxed);
+        slot
     }
 }
 
@@ -278,9 +284,10 @@ impl Counters {
                 }
                 is_used = true;
 
+                // Reset the answered calls, and keep the open ones.
                 let counts = counter.fetch_and(ONE_ANSWERED - 1, Relaxed);
                 tally.answered = tally.answered.saturating_add((counts / ONE_ANSWERED) as u32);
-                if at != NEVER_LATE && (round + RING - at) % RING >= LATE_ROUNDS {
+                if at != NEVER_LATE && (round + RING_LEN - at) % RING_LEN >= LATE_ROUNDS {
                     tally.late += counts as u32;
                 }
             }
@@ -297,6 +304,7 @@ impl CountedCall<'_> {
             self.counter().fetch_sub(1, Relaxed);
             self.count_failure();
         } else {
+            // One more answered call, and one fewer open call.
             self.counter().fetch_add(ONE_ANSWERED - 1, Relaxed);
             if self.waited_rounds() >= LATE_ROUNDS && self.entry.may_be_late {
                 self.counters().has_late_answer.store(true, Relaxed);
@@ -353,12 +361,12 @@ impl CountedCall<'_> {
 
     #[inline]
     fn counters(&self) -> &Counters {
-        self.outcomes.places[usize::from(self.entry.place)].counters.get_or_init(Box::default)
+        self.outcomes.slots[usize::from(self.entry.slot)].counters.get_or_init(Box::default)
     }
 
     #[inline]
     fn counter(&self) -> &AtomicU64 {
-        let at = if self.entry.may_be_late { self.entry.round % RING } else { NEVER_LATE };
+        let at = if self.entry.may_be_late { self.entry.round % RING_LEN } else { NEVER_LATE };
         &self.counters().calls.get(self.entry.stripe.into())[at as usize]
     }
 }
@@ -378,17 +386,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn receivers_beyond_the_limit_still_count_and_idle_ones_free_their_places() {
+    fn receivers_beyond_the_limit_still_count_and_idle_ones_free_their_slots() {
         let counts = CallOutcomes::new();
         let mut outcomes = Outcomes::default();
         let deadline = Deadline::after(LATE_DEADLINE_MAX);
-        for kind in 0..3 * PLACES {
+        for kind in 0..3 * SLOTS {
             counts.begin(None, Role::Child, kind.to_string().as_bytes(), deadline).end(true);
         }
 
         let receivers = counts.end_round(&mut outcomes).receivers;
-        assert!(receivers.len() <= PLACES);
-        assert_eq!(receivers.iter().map(|it| it.failed).sum::<u64>(), 3 * PLACES as u64);
+        assert!(receivers.len() <= SLOTS);
+        assert_eq!(receivers.iter().map(|it| it.failed).sum::<u64>(), 3 * SLOTS as u64);
 
         for _ in 0..KEPT_ROUNDS {
             counts.end_round(&mut outcomes);

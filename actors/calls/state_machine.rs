@@ -50,16 +50,15 @@ pub trait StateMachine: Any + Send {
     /// Replaces the state by a snapshot of [`Self::snapshot`]. After an error nothing has changed.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError>;
 
-    /// Serialises the whole state for the store and for other replicas, in this encoding if the machine supports it.
-    fn write_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
-        let _ = encoding;
+    /// Serialises the whole state for the store and for other replicas.
+    fn write_state(&self) -> Result<StoredState, MachineError> {
         Ok(StoredState { format: None, bytes: self.snapshot()? })
     }
 
     /// Like [`Self::write_state`], but omits data from another version that this program only preserves. Replicas
     /// compare these bytes.
-    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
-        self.write_state(encoding)
+    fn write_known_state(&self) -> Result<StoredState, MachineError> {
+        self.write_state()
     }
 
     /// Replaces the state by what [`Self::write_state`] wrote on any node. After an error nothing has changed.
@@ -142,11 +141,6 @@ pub trait DurableLog: Send + Sync + 'static {
     /// This replica is no longer primary, or too few other replicas are available.
     fn make_durable(&self, changes: Changes) -> BoxFuture<'_, Result<(), CallError>>;
 
-    /// Encoding of changes that every member can read.
-    fn encoding(&self) -> Encoding {
-        Encoding::Positional
-    }
-
     /// Checks that there is capacity for the partition to grow.
     ///
     /// # Errors
@@ -154,11 +148,6 @@ pub trait DurableLog: Send + Sync + 'static {
     /// One of the partition's replicas is on a node that has run out of capacity.
     fn check_capacity(&self) -> Result<(), CallError> {
         Ok(())
-    }
-
-    /// Returns true once the cluster has switched to the data format with tables.
-    fn has_tables(&self) -> bool {
-        false
     }
 
     /// Returns the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY).
@@ -179,16 +168,6 @@ impl ChangeBuffer {
     /// Creates the buffer of the worker that log entries name by this id.
     pub fn new(kind: impl Into<KindId>, log: Arc<dyn DurableLog>) -> Self {
         Self { kind: kind.into(), changes: Changes::default(), log }
-    }
-
-    /// Encoding of changes that every member can read.
-    pub fn encoding(&self) -> Encoding {
-        self.log.encoding()
-    }
-
-    /// Returns true once the cluster has switched to the data format with tables.
-    pub fn has_tables(&self) -> bool {
-        self.log.has_tables()
     }
 
     /// See [`DurableLog::number_floor`].

@@ -99,7 +99,7 @@ pub trait RunningWorker: Send + 'static {
     }
 
     /// Returns whether the last message failed before the application's handler began.
-    fn has_refused(&self) -> bool {
+    fn has_rejected(&self) -> bool {
         false
     }
 

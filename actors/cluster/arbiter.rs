@@ -5,7 +5,7 @@ use std::fmt;
 use std::pin::Pin;
 
 /// Number of records for the parts of a copy.
-pub const PART_PLACES: usize = 4;
+pub const PART_SLOTS: usize = 4;
 
 /// An external tie-breaker: a store that keeps one small text, the *record*, and replaces it atomically. Each
 /// cluster needs its own record.
@@ -60,7 +60,7 @@ impl CopyStore {
     #[must_use]
     pub fn with_parts<A: Arbiter>(mut self, mut open: impl FnMut(usize) -> A) -> Self {
         self.records.truncate(1);
-        for number in 1..=PART_PLACES {
+        for number in 1..=PART_SLOTS {
             self.records.push(Box::new(open(number)));
         }
         self

@@ -22,9 +22,7 @@ use tumen_core::cluster::consensus::control::{Command, CommandOutcome, ControlSt
 use tumen_core::cluster::consensus::frames::{CoordinatorFrame, LeaseFrame};
 use tumen_core::cluster::consensus::lease::{self, Release, Reply};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest, RequestResult};
-use tumen_core::cluster::deploys::format::SwitchStage;
 use tumen_core::cluster::deploys::kinds::KnownKinds;
-use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::membership::member::{Member, NodeInfo};
 use tumen_core::cluster::placement::coordinator::{
@@ -151,8 +149,6 @@ pub enum AssignmentCoordinatorMsg {
     ControlStateChanged(Arc<ControlState>),
     /// The complete list of replicas that their nodes' programs cannot read.
     Unreadable(UnreadableReplicas),
-    /// Everything that the cluster's data requires of a joining node.
-    Requirements(Vec<Requirement>),
     /// The complete list of nodes that should not be primaries, because their disks are stalled.
     StalledDisks(BTreeSet<NodeName>),
     /// The complete list of nodes that should not be primaries, because they are out of capacity.
@@ -212,8 +208,6 @@ pub enum AssignmentCoordinatorMsg {
         /// True if the next cluster creates its first snapshot with the nodes that are present, even if the settings require
         /// more.
         create_with_one_node: bool,
-        /// How far the previous cluster had got in switching its data format.
-        stage: SwitchStage,
     },
 }
 
@@ -231,7 +225,6 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::QuorumAck { .. } => "QuorumAck",
             Self::ControlStateChanged(_) => "ControlStateChanged",
             Self::Unreadable(_) => "Unreadable",
-            Self::Requirements(_) => "Requirements",
             Self::StalledDisks(_) => "StalledDisks",
             Self::FullNodes(_) => "FullNodes",
             Self::Lagging(_) => "Lagging",
@@ -441,7 +434,7 @@ impl AssignmentCoordinator {
                 });
                 return;
             }
-            Command::FoundCluster(_) | Command::InheritConfiguration(_) => return,
+            Command::Bootstrap(_) | Command::InheritConfiguration(_) => return,
         };
 
         let version = outline.version();
@@ -628,9 +621,7 @@ fn completed_reply(condition: &WaitCondition, before: Option<&Snapshot>, now: &S
         }
         WaitCondition::Upgraded => ClusterReply::SettingApplied {
             version: now.version,
-            changed: before.is_none_or(|before| {
-                !before.has_tables() || before.cluster_version() != now.cluster_version()
-            }),
+            changed: before.is_none_or(|before| before.cluster_version() != now.cluster_version()),
         },
         WaitCondition::Rebalanced => ClusterReply::Rebalanced {
             version: now.version,
@@ -648,7 +639,7 @@ fn respond_to_loss_requests(state: &mut AssignmentCoordinatorState) {
         for waiting in state.waiting.extract_if(.., |waiting| is_for(&waiting.condition)) {
             let response = match &outcome {
                 LossOutcome::Accepted(accepted) => Ok(ClusterReply::LossAccepted(accepted.clone())),
-                LossOutcome::Refused(reason) => Err(reason.clone()),
+                LossOutcome::Rejected(reason) => Err(reason.clone()),
                 // Dropping the request without a response tells the caller that the outcome is unknown.
                 LossOutcome::Unknown => continue,
             };
@@ -657,29 +648,31 @@ fn respond_to_loss_requests(state: &mut AssignmentCoordinatorState) {
     }
 }
 
-/// Responds to the requests to switch the data format, once the outcome is known.
+/// Responds to the requests to raise the cluster's version, once the outcome is known.
 fn respond_to_upgrade_requests(state: &mut AssignmentCoordinatorState) {
     let is_upgrade = |waiting: &WaitingRequest| matches!(waiting.condition, WaitCondition::Upgraded);
     if state.waiting.iter().any(is_upgrade)
-        && let Some(outcome) = state.coordinator.upgrade_outcome()
+        && state.coordinator.has_upgrade_ended()
         && let Some(snapshot) = &state.coordinator.control().snapshot
     {
         for waiting in state.waiting.extract_if(.., |waiting| is_upgrade(waiting)) {
             let reply = completed_reply(&waiting.condition, waiting.before.as_deref(), snapshot);
-            drop(waiting.reply_to.send(outcome.clone().map(|()| reply)));
+            drop(waiting.reply_to.send(Ok(reply)));
         }
     }
 }
 
 /// Responds to the requests to change the lease duration, once the outcome is known.
 fn respond_to_lease_changes(state: &mut AssignmentCoordinatorState) {
-    let Some(outcome) = state.coordinator.take_lease_outcome() else { return };
+    if !state.coordinator.take_lease_completed() {
+        return;
+    }
     let Some(snapshot) = &state.coordinator.control().snapshot else { return };
     for waiting in
         state.waiting.extract_if(.., |waiting| matches!(waiting.condition, WaitCondition::LeaseSet))
     {
         let reply = completed_reply(&waiting.condition, waiting.before.as_deref(), snapshot);
-        drop(waiting.reply_to.send(outcome.clone().map(|()| reply)));
+        drop(waiting.reply_to.send(Ok(reply)));
     }
 }
 
@@ -796,7 +789,6 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::Unreadable(unreadable) => {
                 coordinator.handle_unreadable(now, unreadable)
             }
-            AssignmentCoordinatorMsg::Requirements(all) => coordinator.handle_requirements(now, all),
             AssignmentCoordinatorMsg::Lagging(reports) => coordinator.handle_lagging(now, reports),
             AssignmentCoordinatorMsg::FailedStarts(reports) => coordinator.handle_failed_starts(now, reports),
             AssignmentCoordinatorMsg::Started(version) => coordinator.handle_started(now, version),
@@ -858,9 +850,8 @@ impl Actor for AssignmentCoordinator {
                 state.waiting.retain(|waiting| waiting.number != number);
                 Vec::new()
             }
-            AssignmentCoordinatorMsg::LeftCluster { create_with_one_node, stage } => {
+            AssignmentCoordinatorMsg::LeftCluster { create_with_one_node } => {
                 *coordinator = (self.coordinator_factory)();
-                coordinator.set_previous_stage(stage);
                 if create_with_one_node {
                     coordinator.create_with_one_node();
                 }
@@ -926,7 +917,7 @@ fn log_proposal(command: &Command, before: Option<&Snapshot>) {
         Command::UpdateInSync(steps) => {
             tracing::debug!(steps = steps.len(), "proposing changes of replica sets");
         }
-        Command::Configure(_) | Command::FoundCluster(_) | Command::InheritConfiguration(_) => {}
+        Command::Configure(_) | Command::Bootstrap(_) | Command::InheritConfiguration(_) => {}
     }
 }
 

@@ -42,7 +42,6 @@ mod absent_voters;
 mod background_tasks;
 mod bare_heartbeats;
 mod handle;
-mod older_leader;
 #[expect(clippy::result_large_err, reason = "openraft's errors are as large as they are")]
 mod raft_network;
 #[expect(clippy::result_large_err, reason = "openraft's errors are as large as they are")]
@@ -202,7 +201,7 @@ impl ConsensusState {
         let shared = Arc::clone(&self.handle.shared);
         // Count the start as a contact with a leader: an earlier boot, or a voter that this one replaces, may have been
         // confirming a previous leader until now.
-        shared.connections.record_contact(false);
+        shared.connections.record_contact();
 
         let log = RaftLog::new(shared.store.clone(), Arc::clone(&shared.proposals));
         let mut log = tokio::time::timeout(CLAIM_MAX, log).await?;

@@ -26,7 +26,7 @@ use tumen_core::cluster::deploys::stored_kinds::DataKinds;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
-use tumen_core::supervision::{FailingWork, TroubleReport};
+use tumen_core::supervision::{FailingWork, ProblemReport};
 
 use crate::clock::Clock;
 use crate::maintenance_timer;
@@ -111,7 +111,7 @@ struct HealthParts {
     /// The members that are short of disk or memory.
     shortages: Mutex<Vec<Reason>>,
     /// The reports of the members that have unhealthy actors.
-    actors: Mutex<BTreeMap<NodeName, Arc<TroubleReport>>>,
+    actors: Mutex<BTreeMap<NodeName, Arc<ProblemReport>>>,
     /// True for a development node that has seen no other member.
     is_meant_to_be_alone: AtomicBool,
     /// The cluster's intended number of nodes, if that is fewer than the default number of replicas.
@@ -304,7 +304,7 @@ impl Health {
     }
 
     /// Sets the members' unhealthy actors, and requests a check unless only ages and details have changed.
-    pub fn report_actors(&self, reports: BTreeMap<NodeName, Arc<TroubleReport>>) {
+    pub fn report_actors(&self, reports: BTreeMap<NodeName, Arc<ProblemReport>>) {
         let mut present = self.shared.actors.lock();
         let is_similar = present.keys().eq(reports.keys())
             && present.values().zip(reports.values()).all(|(one, other)| one.resembles(other));
@@ -315,7 +315,7 @@ impl Health {
     }
 
     /// Returns the reports of the members that have unhealthy actors.
-    pub fn actor_reports(&self) -> BTreeMap<NodeName, Arc<TroubleReport>> {
+    pub fn actor_reports(&self) -> BTreeMap<NodeName, Arc<ProblemReport>> {
         self.shared.actors.lock().clone()
     }
 

@@ -155,7 +155,7 @@ impl LeaseGuard {
     /// Returns the error for a call that arrives while the guard is closed. It is `NoQuorum` if the node is
     /// partitioned, and `NotReady` while a lease may still arrive, as after a start or during an election. In both
     /// cases nothing has changed.
-    pub fn refusal(&self) -> CallError {
+    pub fn rejection(&self) -> CallError {
         if self.is_moving.load(Ordering::SeqCst) {
             return CallError::NotReady;
         }
@@ -288,7 +288,7 @@ mod tests {
         assert!(guard.is_open() && !guard.is_relied_on());
         assert!(guard.begin_leaving() && !guard.begin_leaving(), "it leaves once");
         assert!(!guard.is_open() && !guard.mark_relied_on() && !guard.is_relied_on());
-        assert_eq!(guard.refusal(), CallError::NotReady, "it is soon in another cluster");
+        assert_eq!(guard.rejection(), CallError::NotReady, "it is soon in another cluster");
         guard.set_lease_end(later);
         assert!(!guard.is_open(), "a late grant of the cluster that is left opens nothing");
         guard.handle_left();

@@ -16,7 +16,6 @@ use tumen_core::cluster::consensus::frames::LeaseFrame;
 use tumen_core::cluster::consensus::lease::{
     Action, Config, Decision, Holder, LeaseDenial, Need, Release, Reply, Request, Tuner,
 };
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{NodeBoot, NodeName, Version};
@@ -92,8 +91,8 @@ impl Lease {
     }
 
     /// Returns why the last lease request was denied, if it was.
-    pub fn refusal(&self) -> Option<LeaseDenial> {
-        self.with(|holder| holder.refusal().cloned())
+    pub fn rejection(&self) -> Option<LeaseDenial> {
+        self.with(|holder| holder.rejection().cloned())
     }
 
     /// Returns the version of the newest snapshot that this node has applied.
@@ -155,8 +154,6 @@ pub struct LeaseKeeperState {
     /// Index of the next node to ask, while no leader is known.
     next_node: usize,
     need: Need,
-    /// True if all members can read a report of the lease duration that this node needs.
-    reports_need: bool,
     /// Time at which the last request was sent.
     requested_at: MonotonicTime,
     /// Time at which the lease expired, until the next one is granted.
@@ -198,7 +195,7 @@ impl LeaseKeeper {
                         self.lease.with(|holder| holder.lease_end()).max(state.requested_at),
                         was_stalled,
                     );
-                    let reason = self.lease.refusal().map(tracing::field::display);
+                    let reason = self.lease.rejection().map(tracing::field::display);
                     // Only `info`, because any change of leader may cause a short pause. Health reports a pause that
                     // persists.
                     tracing::info!(node = %self.me, reason, "lease expired, worker replies are held back");
@@ -261,7 +258,7 @@ impl LeaseKeeper {
         state.requested_at = now;
         state.need.handle_request(now, request.number);
         let need = state.need.length(now);
-        if state.reports_need && Tuner::is_relevant(need) {
+        if Tuner::is_relevant(need) {
             self.send(to.as_ref(), LeaseFrame::Need(need));
         }
         self.send(to.as_ref(), LeaseFrame::Request(request));
@@ -316,24 +313,23 @@ impl Actor for LeaseKeeper {
             self.lease_guard.handle_left();
         }
         if let LeaseKeeperMsg::SnapshotApplied(snapshot) = &message {
-            state.reports_need = snapshot.all_have(Feature::LeaseSetting);
             let needs_permit = self.lease.has_arbiter && !has_outsiders(snapshot);
             *self.lease.arbitrated.lock() = needs_permit.then(|| Lineage::from(&**snapshot));
         }
         if let LeaseKeeperMsg::Reply(Reply { decision: response, number, .. }) = &message {
             let granted_in = match response {
                 Decision::Granted { term, .. } => Some(*term),
-                Decision::Refused(_) => None,
+                Decision::Rejected(_) => None,
             };
             state.need.handle_reply(now, *number, granted_in);
 
             let newest = match response {
                 Decision::Granted { newest, .. } => Some(newest.version),
-                Decision::Refused(LeaseDenial::Expired { after: Some(snapshot) }) => Some(snapshot.version),
-                Decision::Refused(_) => None,
+                Decision::Rejected(LeaseDenial::Expired { after: Some(snapshot) }) => Some(snapshot.version),
+                Decision::Rejected(_) => None,
             };
-            if let Decision::Refused(denial) = response {
-                tracing::debug!(refusal = %denial, "lease request denied");
+            if let Decision::Rejected(denial) = response {
+                tracing::debug!(rejection = %denial, "lease request denied");
             }
             if let Some(newest) = newest.filter(|newest| *newest > self.lease.applied_version()) {
                 (self.on_newer_snapshot)(newest);

@@ -394,7 +394,7 @@ impl Membership {
                 state.logic.handle_session_down(now, &peer)
             }
             // The node and the transport log these.
-            Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => Vec::new(),
+            Event::ControlStalled { .. } | Event::Rejected { .. } | Event::DialFailed { .. } => Vec::new(),
         }
     }
 

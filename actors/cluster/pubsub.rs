@@ -248,7 +248,7 @@ impl PubSub {
                 hub.inner.lock().topics.handle_session_down(&peer);
                 hub.update_presence(&members);
             }
-            Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => {}
+            Event::ControlStalled { .. } | Event::Rejected { .. } | Event::DialFailed { .. } => {}
         };
         self.hub.inner.lock().topics.handle_sessions_lost();
         self.members.sessions().subscribe("pubsub", Arc::new(listener));

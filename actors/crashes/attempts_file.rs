@@ -1,10 +1,13 @@
-//! The file in which a node records the work that it is polling. The file exists from the node's start until a clean
-//! stop.
+//! The file that tells which code has crashed the previous process, for example by a stack overflow.
+//!
+//! The file exists from the node's start until a clean stop. If the node finds it at its start, it begins to record: before
+//! it polls the application's code, it writes an *attempt* that names this work, and afterwards it erases that. So an
+//! attempt that the next run reads was under way at the crash, and becomes a *finding*.
 //!
 //! ```text
-//!  slots 0 to 31   findings of earlier runs that may be stored nowhere else
-//!  later slots     one for each poll that is under way
-//!  slot            checksum (u64) · length (u16) · text
+//!  slots 0 to 31   findings of earlier runs, until the cluster has stored them
+//!  later slots     one attempt for each poll that is under way
+//!  a slot          checksum (u64) · length (u16) · text
 //! ```
 //!
 //! The file is never synced to disk: the page cache outlives the process, and a handler can't cause a power failure. A power
@@ -28,7 +31,7 @@ use crate::{platform, private_files};
 const SLOT_LEN: usize = 4096;
 const HEADER_LEN: usize = 10;
 /// Number of slots for findings.
-const KEPT_MAX: usize = 32;
+const FINDINGS_MAX: usize = 32;
 /// Number of slots that are read.
 const SLOTS_MAX: usize = 1024;
 
@@ -36,10 +39,12 @@ const SLOTS_MAX: usize = 1024;
 pub(crate) struct AttemptsFile {
     path: PathBuf,
     file: File,
-    /// Part of each checksum, so that a program isn't blamed for the crashes of the one that it replaces.
-    program: u64,
-    /// Replaces `program` in the checksums of attempts. It also depends on the machine's boot.
-    program_in_boot: u64,
+    /// Part of each finding's checksum. It identifies the program, so that a program isn't blamed for the
+    /// crashes of the one that it replaces.
+    findings_salt: u64,
+    /// Part of each attempt's checksum. It identifies the program and the machine's boot.
+    attempts_salt: u64,
+    /// Hands out the slots for attempts.
     polls: Mutex<Slab<()>>,
     /// The content of the first slots.
     kept: Mutex<Vec<Finding>>,
@@ -47,7 +52,7 @@ pub(crate) struct AttemptsFile {
 }
 
 /// A recorded attempt. Dropping it clears its slot, even after a panic.
-pub(super) struct Note<'a> {
+pub(super) struct RecordedAttempt<'a> {
     file: &'a AttemptsFile,
     poll: usize,
 }
@@ -68,17 +73,19 @@ impl AttemptsFile {
         now: UnixMillis,
         machine_boot: &str,
     ) -> io::Result<(Self, Option<Vec<Finding>>)> {
-        let program = program_id();
-        let program_in_boot = program ^ fingerprint(machine_boot.as_bytes());
+        let findings_salt = program_id();
+        let attempts_salt = findings_salt ^ fingerprint(machine_boot.as_bytes());
         let mut bytes = Vec::new();
         let read =
             File::open(&path).and_then(|it| it.take((SLOTS_MAX * SLOT_LEN) as u64).read_to_end(&mut bytes));
+
+        // A slot of another program or boot has a wrong checksum, and so counts as empty.
         let texts = |salt| bytes.chunks(SLOT_LEN).map(move |slot| text_in(slot, salt));
-        let attempts: Vec<&str> = texts(program_in_boot).skip(KEPT_MAX).flatten().collect();
+        let attempts: Vec<&str> = texts(attempts_salt).skip(FINDINGS_MAX).flatten().collect();
         let new =
             attempts.iter().filter_map(|text| Finding::of_attempt(text, now, node, attempts.len() == 1));
-        let earlier = texts(program).take(KEPT_MAX).flatten().filter_map(Finding::parse);
-        let findings: Vec<Finding> = new.chain(earlier).take(KEPT_MAX).collect();
+        let earlier = texts(findings_salt).take(FINDINGS_MAX).flatten().filter_map(Finding::parse);
+        let findings: Vec<Finding> = new.chain(earlier).take(FINDINGS_MAX).collect();
 
         path.parent().map_or(Ok(()), private_files::create_dir_all)?;
         let file = private_files::create(&path)?;
@@ -86,8 +93,8 @@ impl AttemptsFile {
         let opened = Self {
             path,
             file,
-            program,
-            program_in_boot,
+            findings_salt,
+            attempts_salt,
             polls: Mutex::default(),
             kept,
             warning: Once::new(),
@@ -114,10 +121,10 @@ impl AttemptsFile {
     }
 
     /// Records an attempt. Returns `None` if it could not be recorded.
-    pub(super) fn note(&self, attempt: Attempt<'_>) -> Option<Note<'_>> {
+    pub(super) fn record(&self, attempt: Attempt<'_>) -> Option<RecordedAttempt<'_>> {
         let poll = self.polls.lock().insert(());
-        let note = Note { file: self, poll };
-        self.write(KEPT_MAX + poll, &attempt).then_some(note)
+        let recorded = RecordedAttempt { file: self, poll };
+        self.write(FINDINGS_MAX + poll, &attempt).then_some(recorded)
     }
 
     fn write_findings(&self, findings: &[Finding]) {
@@ -133,7 +140,7 @@ impl AttemptsFile {
             return false;
         }
         let end = SLOT_LEN - free.len();
-        let salt = if slot < KEPT_MAX { self.program } else { self.program_in_boot };
+        let salt = if slot < FINDINGS_MAX { self.findings_salt } else { self.attempts_salt };
         let checksum = fingerprint(&bytes[HEADER_LEN..end]) ^ salt;
         bytes[..8].copy_from_slice(&checksum.to_le_bytes());
         bytes[8..HEADER_LEN].copy_from_slice(&((end - HEADER_LEN) as u16).to_le_bytes());
@@ -147,19 +154,20 @@ impl AttemptsFile {
     fn write_at(&self, slot: usize, bytes: &[u8]) -> bool {
         let Err(error) = self.file.write_all_at(bytes, (slot * SLOT_LEN) as u64) else { return true };
         self.warning.call_once(|| {
-            tracing::warn!(file = %self.path.display(), %error, "attempt not noted, so code that crashes this node is not found");
+            tracing::warn!(file = %self.path.display(), %error, "attempt not recorded, so code that crashes this node is not found");
         });
         false
     }
 }
 
-impl Drop for Note<'_> {
+impl Drop for RecordedAttempt<'_> {
     fn drop(&mut self) {
-        self.file.clear(KEPT_MAX + self.poll);
+        self.file.clear(FINDINGS_MAX + self.poll);
         self.file.polls.lock().remove(self.poll);
     }
 }
 
+/// Returns the text of a slot, unless the slot is empty or its checksum is wrong.
 fn text_in(mut slot: &[u8], salt: u64) -> Option<&str> {
     let checksum = slot.try_get_u64_le().ok()?;
     let len = usize::from(slot.try_get_u16_le().ok()?);
@@ -189,7 +197,7 @@ mod tests {
             AttemptsFile::open_in_boot(dir.join("attempts"), "node-1", UnixMillis(1), machine_boot).unwrap();
         if crashes {
             let work = Work::of_entity("cart/7", HandlerKind::Message(MessageId::of("add")), 0);
-            std::mem::forget(file.note(Attempt { work: &work, is_suspect: false }));
+            std::mem::forget(file.record(Attempt { work: &work, is_suspect: false }));
         }
         findings.unwrap_or_default().len()
     }

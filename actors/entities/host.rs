@@ -56,7 +56,6 @@ use super::watches::long_polls::LongPolls;
 use super::watches::waits::Waits;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
-use crate::compat::message_snapshots::Cuts;
 use crate::supervision::StopSignal;
 
 /// Maximum number of handlers that finish in one event. The limit lets the worker receive messages even if every
@@ -78,10 +77,9 @@ pub(super) struct EntityHost {
     suspects: Suspects,
     messages: MessageStore,
     /// Number of sent messages that may still start in the current event.
-    letters_left: usize,
+    messages_left: usize,
     inbox_writer: InboxWriter,
     outbox_sender: OutboxSender,
-    cuts: Cuts,
     delayed_count: DelayedCount,
     effects: Effects,
     indexes: Indexes,
@@ -115,10 +113,9 @@ impl EntityHost {
             suspects: Suspects::new(&partition),
             effects: Effects::new(&messages),
             messages,
-            letters_left: MESSAGES_PER_EVENT,
+            messages_left: MESSAGES_PER_EVENT,
             inbox_writer: InboxWriter::default(),
             outbox_sender: OutboxSender::default(),
-            cuts: Cuts::default(),
             delayed_count: DelayedCount::new(records.table()),
             indexes: Indexes::new(&partition),
             waits: Waits::default(),
@@ -149,17 +146,17 @@ impl EntityHost {
             // Each reminder checks again, because those before it may have filled its lane or paused the timers.
             if self.may_begin_timers() && !self.lanes.crowded_kinds().contains(&kind) {
                 match self.activate(record.id(), kind) {
-                    Ok(place) => self.advance(place, true),
+                    Ok(slot) => self.advance(slot, true),
                     Err(err) => self.postpone_reminder(&record, &err),
                 }
             }
         }
 
-        for place in self.schedule.due_checks(self.partition.now.instant) {
+        for slot in self.schedule.due_checks(self.partition.now.instant) {
             if self.may_begin_work() {
                 // Clear the check, because `advance` only ever moves a check earlier, and this one would stay due.
-                self.schedule.set_check(&mut self.active, place, None);
-                self.advance(place, true);
+                self.schedule.set_check(&mut self.active, slot, None);
+                self.advance(slot, true);
             }
         }
 
@@ -178,9 +175,9 @@ impl EntityHost {
                 break;
             }
             match self.batch.poll_running(&mut self.lanes, &mut self.alarm.context()) {
-                Poll::Ready(Some((place, result))) => {
+                Poll::Ready(Some((slot, result))) => {
                     self.read_clocks();
-                    self.handle_ended(place, result, true);
+                    self.handle_ended(slot, result, true);
                 }
                 _ if !self.batch.has_ended() => break,
                 _ => self.run_batch(),

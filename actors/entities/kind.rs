@@ -23,7 +23,7 @@ use tumen_core::entities::indexes::IndexInfo;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::projections::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{HandlerKind, Supervision};
 use tumen_core::table::CollectionId;
@@ -115,7 +115,7 @@ impl EntityKinds {
     /// This node has no such kind.
     pub fn get(&self, name: &str) -> Result<&Arc<EntityKind>, CallError> {
         self.all.iter().find(|kind| kind.name == name).ok_or_else(|| {
-            refused(format!(
+            runtime_rejection(format!(
                 "the kind of entity {name:?} is not registered; nothing changed; register it with Builder::entity on all nodes"
             ))
         })

@@ -16,10 +16,10 @@ pub(crate) mod background;
 pub(crate) mod exports;
 pub(crate) mod index_queries;
 pub(crate) mod oversight;
-pub(crate) mod place;
 pub(crate) mod reads;
 pub(crate) mod records;
 pub(crate) mod reminder_windows;
+pub(crate) mod slot;
 pub(crate) mod store;
 pub(crate) mod suspects;
 pub(crate) mod unreadable;
@@ -29,11 +29,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
-use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::transaction::Transaction;
-use tumen_core::table::Part;
 use tumen_core::{GroupId, MonotonicTime, UnixMillis};
 
 use self::records::Records;
@@ -117,16 +115,6 @@ impl Partition {
             Ok(()) => delivery.reply(Err(err)),
             Err(outcome) => delivery.send_outcome(outcome),
         }
-    }
-
-    /// Rejects the partition's first entity while the cluster can't replicate entities.
-    pub(super) fn check_first_entity(&self) -> Result<(), CallError> {
-        if let Some(reason) = self.router.routing_table().entity_obstacle()
-            && self.records.read().stored_len(Part::Entities) == 0
-        {
-            return Err(refused(reason));
-        }
-        Ok(())
     }
 
     /// Returns the outbox for the partition of a message's receiver.

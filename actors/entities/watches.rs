@@ -8,7 +8,7 @@
 //! 4. Once a write quorum has the entry, the result is sent as the response to the one request that the reader's node
 //!    keeps open.
 //!
-//! In a cluster with older nodes, each reader keeps its own request open, and `long_polls` responds to it.
+//! Beyond the limits of subscriptions, each reader keeps its own request open, and `long_polls` responds to it.
 
 pub(crate) mod events;
 pub(crate) mod long_polls;

@@ -16,6 +16,7 @@ pub const WAITING_ON_NODE_BYTES_MAX: usize = 64 << 20;
 /// Why a name could not be registered, or a child could not be started or reached. Each variant states
 /// whether anything changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum NameFailure {
     /// The name directory (a shard of the registry) rejected the request. Nothing changed.
     #[error(transparent)]

@@ -251,8 +251,8 @@ impl Registry {
     async fn begin_claim(&self, deadline: Instant) -> Result<PendingClaim, NameFailure> {
         let arrived = self.shared.directories.reclaims.wait_until_arrived();
         drop(tokio::time::timeout_at(deadline, arrived).await);
-        let refused = || NameFailure::Refused(Refused::NoMember(self.shared.me.clone()));
-        self.shared.actors.begin_claim().ok_or_else(refused)
+        let rejected = || NameFailure::Refused(Refused::NoMember(self.shared.me.clone()));
+        self.shared.actors.begin_claim().ok_or_else(rejected)
     }
 
     /// Releases a name that an actor of this node holds.

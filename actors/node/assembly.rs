@@ -28,6 +28,7 @@ use crate::cluster::consensus;
 use crate::cluster::membership::{Members, SeedDiscovery, Seeds};
 use crate::cluster::pubsub::Hub;
 use crate::cluster::snapshots::Snapshots;
+use crate::migrations::running_peers;
 use crate::opaque::Opaque;
 use crate::replication::LoadedReplicas;
 use crate::store::{DataDir, Store};
@@ -38,6 +39,10 @@ use crate::transport::GreetingFactory;
 pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque<NodeParts>>, StartError> {
     let mut settings = callers::restrict(settings)?;
     let arbitration = Arbitration::new(&settings).map(Arc::new);
+
+    let members_store = members_store(&settings);
+    let previous = members_store.as_ref().map(MembersStore::read).unwrap_or_default();
+    running_peers::check(&mut settings, &previous).await?;
 
     // The disk comes first, because the node's greeting names the cluster whose data it has.
     let store = open_store(&settings, arbitration.is_some())?;
@@ -60,10 +65,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
 
     let network = connect(&mut settings, &common, info, store, stored_cluster).await?;
 
-    let members_store = members_store(&settings);
-    let previous = members_store.as_ref().map(MembersStore::read).unwrap_or_default();
-    let founder = wiring::founder(&settings, was_interrupted, &previous);
-    let admission = wiring::admission(&settings, &network, founder, members_store);
+    let bootstrapper = wiring::bootstrapper(&settings, was_interrupted, &previous);
+    let admission = wiring::admission(&settings, &network, bootstrapper, members_store);
 
     let parts = wiring::node_parts(&settings, &common, network, replicas, admission, arbitration);
     launch::launch(&parts, settings, common.kinds, previous).await?;
@@ -76,7 +79,7 @@ fn open_store(settings: &Settings, has_arbiter: bool) -> Result<Store, StartErro
     // alone cannot.
     let expects_other_nodes = !settings.may_bootstrap || settings.bootstrap_expect > 1 || has_arbiter;
     let if_damaged =
-        if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };
+        if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Reject };
 
     if let Some(data_dir) = &settings.data_dir {
         crate::overload::capacity::ballast::release_for_start(data_dir);
@@ -162,7 +165,7 @@ async fn connect(
 fn seeds(settings: &Settings, snapshots: Snapshots) -> Seeds {
     Seeds {
         discover: settings.discover.clone().map(on_present_runtime),
-        // Nodes that wait for the same founder may connect to each other first. They must keep looking for the founder.
+        // Nodes that wait for the same bootstrapping node may connect to each other first. They must keep looking for the bootstrapping node.
         still_alone: Some(Arc::new(move || snapshots.newest().is_none())),
         ..Seeds::fixed(settings.seeds.clone())
     }

@@ -27,6 +27,9 @@ pub enum StartError {
     /// The node's durable data cannot be read or written.
     #[error("{0}")]
     Store(String),
+    /// The node's running cluster can't work with this version.
+    #[error("{0}")]
+    Cluster(String),
     /// The transport could not be created.
     #[error("{0}")]
     Transport(String),

@@ -95,7 +95,7 @@ impl NodeParts {
         };
 
         let _guard = self.runtime.lock_delivery();
-        if self.identity.is_lone_founder() {
+        if self.identity.is_lone_bootstrapper() {
             return;
         }
         let Some(known) = self.view.snapshots.newest().filter(is_other) else { return };

@@ -6,7 +6,6 @@ mod limits_used;
 mod margin;
 mod readiness;
 mod records;
-mod requirements;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,12 +19,9 @@ use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key, Written};
 use tumen_core::cluster::consensus::lease::Setting;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::deploys::stored_kinds::DataKinds;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::local_view::Connectivity;
 use tumen_core::cluster::membership::member::NodeInfo;
-use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::drains::NodeOrder;
-use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use tumen_core::partitions::invariants;
 use tumen_core::partitions::replication::{LossNotAccepted, PrimaryReport, SealProgress};
@@ -91,11 +87,7 @@ impl Runtime {
     /// See [`StartError`]; after an error nothing runs.
     pub fn start(settings: Settings, kinds: Kinds) -> BoxFuture<'static, Result<Self, StartError>> {
         crate::self_checks::listen();
-        Box::pin(async move {
-            let runtime = Self { parts: assembly::start(settings, kinds).await? };
-            runtime.parts.lifecycle.spawn_until_stopping(runtime.clone().record_requirements());
-            Ok(runtime)
-        })
+        Box::pin(async move { Ok(Self { parts: assembly::start(settings, kinds).await? }) })
     }
 
     /// Returns the name and boot id of this node.
@@ -194,12 +186,6 @@ impl Runtime {
         self.parts.runtime.invariant_monitor.report()
     }
 
-    /// Returns the encoding for users' values that every member can read.
-    #[inline]
-    pub fn encoding(&self) -> Encoding {
-        self.parts.runtime.replication.encoding()
-    }
-
     /// Returns the lease guard, which decides whether this node may reply.
     #[inline]
     pub fn lease_guard(&self) -> &LeaseGuard {
@@ -214,19 +200,13 @@ impl Runtime {
     /// Changes the cluster's lease, and waits until every serving member has it. `None` lets the cluster choose.
     ///
     /// # Errors
-    /// The length is out of range, a member has no [`Feature::LeaseSetting`], another change is running, or no leader
+    /// The length is out of range,   another change is running, or no leader
     /// responded.
     pub async fn set_lease(
         &self,
         length: Option<Duration>,
         within: Duration,
     ) -> Result<ClusterReply, LeaderRequestError> {
-        // An older leader could not read the request.
-        let snapshot = self.parts.view.snapshots.newest().ok_or(AskError::NoPlan)?;
-        let older = snapshot.members_without(Feature::LeaseSetting);
-        if !older.is_empty() {
-            return Err(AskError::OlderNodes(older).into());
-        }
         self.parts.leader_requests.send_to_leader(ClusterRequest::SetLease(length), within).await
     }
 
@@ -258,7 +238,7 @@ impl Runtime {
 
     /// Continues the cluster from this node alone, as its next generation. `stopped` lists all members that cannot be
     /// reached. If one of them is still running, both generations acknowledge writes until the two meet, and the
-    /// previous generation's writes are then quarantined. With `gives_up`, the recovery proceeds even if another
+    /// previous generation's writes are then quarantined. With `accepts_loss`, the recovery proceeds even if another
     /// reachable node has newer data.
     ///
     /// # Errors
@@ -266,9 +246,9 @@ impl Runtime {
     pub fn recover<'a>(
         &'a self,
         stopped: &'a BTreeSet<NodeName>,
-        gives_up: bool,
+        accepts_loss: bool,
     ) -> BoxFuture<'a, Result<Recovered, NotRecovered>> {
-        Box::pin(operator_recovery::recover(&self.parts, stopped, gives_up))
+        Box::pin(operator_recovery::recover(&self.parts, stopped, accepts_loss))
     }
 
     /// Returns the lost partitions that this node knows, each with its epoch. A partition is lost if too few of its replicas

@@ -46,12 +46,12 @@ pub(super) struct ActorSettings {
 type StartResult = Result<ActorCell, ActorProcessingErr>;
 
 /// The place of an actor in the node's tree.
-struct PlaceInTree {
+struct TreePosition {
     supervisor: ActorCell,
     record: RuntimeActor,
 }
 
-impl PlaceInTree {
+impl TreePosition {
     async fn spawn<A: Actor<Arguments = (), Msg: fmt::Debug>>(
         self,
         actor: A,
@@ -77,7 +77,7 @@ pub(super) async fn start(
             let runtime = $runtime.clone();
             let record = RuntimeActor::new($name, parts.runtime.lease_guard.actor_tracker());
             ChildSpec::new($name, move |supervisor| {
-                let place = PlaceInTree { supervisor, record: record.clone() };
+                let place = TreePosition { supervisor, record: record.clone() };
                 task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), place))
             })
         }};
@@ -107,7 +107,7 @@ pub(super) async fn start(
 async fn start_lease_keeper(
     parts: Arc<Opaque<NodeParts>>,
     _: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let coordinator = parts.runtime.ports.coordinator.clone();
     let me = parts.id.clone();
@@ -155,7 +155,7 @@ async fn start_lease_keeper(
 async fn start_membership(
     parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let config = actors.membership.clone();
     let transport = parts.transport.clone();
@@ -167,7 +167,7 @@ async fn start_membership(
 async fn start_pubsub(
     parts: Arc<Opaque<NodeParts>>,
     _: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let pubsub = PubSub::new(parts.hub.clone(), parts.members.clone());
     let pubsub = place.spawn(pubsub).await?;
@@ -177,7 +177,7 @@ async fn start_pubsub(
 async fn start_coordinator(
     parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let info = parts.identity.info.clone();
     let config = actors.coordinator.clone();
@@ -211,7 +211,7 @@ async fn start_coordinator(
 async fn start_manager(
     parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let runtime = &parts.runtime;
     let lease_guard = runtime.lease_guard.clone();
@@ -250,7 +250,7 @@ async fn start_manager(
 async fn start_router(
     parts: Arc<Opaque<NodeParts>>,
     _: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let router = RouterActor::new(parts.runtime.router.clone());
     let router = place.spawn(router).await?;
@@ -264,7 +264,7 @@ async fn start_router(
 async fn start_registry(
     parts: Arc<Opaque<NodeParts>>,
     _: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let registry = parts.runtime.names.registry_actor();
     let registry = place.spawn(registry).await?;
@@ -278,7 +278,7 @@ async fn start_registry(
 async fn start_distributed_supervisor(
     parts: Arc<Opaque<NodeParts>>,
     _: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let distributed_supervisor = parts.runtime.names.distributed_supervisor();
     let distributed_supervisor = place.spawn(distributed_supervisor).await?;
@@ -292,7 +292,7 @@ async fn start_distributed_supervisor(
 async fn start_health_monitor(
     parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
-    place: PlaceInTree,
+    place: TreePosition,
 ) -> StartResult {
     let here = Arc::downgrade(&parts);
     let there = Arc::downgrade(&parts);

@@ -35,7 +35,7 @@ struct State {
 
 /// One call in a measured backlog. Dropping it removes the call.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct BacklogEntry {
     backlog: Arc<Backlog>,
     call: Call,
     stage: Stage,
@@ -62,7 +62,7 @@ impl Backlog {
         deadline: Instant,
         callers: &CallChain,
         sheds: &dyn Fn() -> bool,
-    ) -> Result<Box<Place>, CallError> {
+    ) -> Result<Box<BacklogEntry>, CallError> {
         let mut waker = None;
         let admitted = self.update(|state, now| {
             let call = state.call(method, now, deadline, callers);
@@ -72,7 +72,7 @@ impl Backlog {
         waker.into_iter().for_each(Waker::wake);
 
         let call = admitted.ok_or(CallError::Overloaded)?;
-        Ok(Box::new(Place { backlog: Arc::clone(self), call, stage: Stage::Waiting }))
+        Ok(Box::new(BacklogEntry { backlog: Arc::clone(self), call, stage: Stage::Waiting }))
     }
 
     /// Returns the place of a call that arrived before the backlog was measured.
@@ -83,11 +83,11 @@ impl Backlog {
         arrived_at: Option<Instant>,
         deadline: Instant,
         callers: &CallChain,
-    ) -> Box<Place> {
+    ) -> Box<BacklogEntry> {
         let call = self.update(|state, now| {
             state.call(method, arrived_at.map_or(now, |at| state.moment_of(at)), deadline, callers)
         });
-        Box::new(Place { backlog: Arc::clone(self), call, stage: Stage::Uncounted })
+        Box::new(BacklogEntry { backlog: Arc::clone(self), call, stage: Stage::Uncounted })
     }
 
     /// Records the duration of a handler.
@@ -144,7 +144,7 @@ impl State {
     }
 }
 
-impl Place {
+impl BacklogEntry {
     /// Called when the call reaches the front of the queue. Returns the expected duration of its handler.
     pub(crate) fn begin(&mut self, sheds: &dyn Fn() -> bool) -> Result<Duration, CallError> {
         let stage = std::mem::replace(&mut self.stage, Stage::Uncounted);
@@ -161,20 +161,20 @@ impl Place {
     }
 
     /// Called when the call's handler has returned, or a later queue has shed the call.
-    pub(crate) fn end(&mut self, is_refused: bool) {
+    pub(crate) fn end(&mut self, is_rejected: bool) {
         let Stage::Running { since } = self.stage else { return };
         self.stage = Stage::Uncounted;
         self.backlog.update(|state, now| {
-            state.admission.handle_ended(now, self.call, since, is_refused);
+            state.admission.handle_ended(now, self.call, since, is_rejected);
             // Don't measure shed calls, which would make the actor look faster than it is.
-            if !is_refused {
+            if !is_rejected {
                 state.admission.handle_measured(self.call.method, now.since(since));
             }
         });
     }
 }
 
-impl Drop for Place {
+impl Drop for BacklogEntry {
     fn drop(&mut self) {
         match self.stage {
             Stage::Uncounted => {}

@@ -191,7 +191,7 @@ impl Gate {
         let now = Instant::now();
         let deadline = self.deadline().filter(|_| self.sheds);
         // This is checked both before and after the wait, which uses up some of the call's timeout.
-        if deadline.is_some_and(|deadline| threads.refuses_to_begin(line, deadline - now)) {
+        if deadline.is_some_and(|deadline| threads.rejects_beginning(line, deadline - now)) {
             return Poll::Ready(false);
         }
 

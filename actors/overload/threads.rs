@@ -121,7 +121,7 @@ impl Threads {
 
         let runtime = Handle::current();
         let threads = runtime.metrics().num_workers();
-        if within.is_some_and(|time| waiting.slices.refuses(line.0, time, threads as u32, |it| self.cost(it)))
+        if within.is_some_and(|time| waiting.slices.rejects(line.0, time, threads as u32, |it| self.cost(it)))
         {
             return Err(CallError::Overloaded);
         }

@@ -31,7 +31,7 @@ use crate::{codec, task, watch};
 
 /// Number of snapshots that a partition keeps. A further one replaces the snapshot that would expire first. Each keeps
 /// a copy of the workers' states, and keeps the table's files from being freed.
-const CUTS_MAX: usize = 4;
+const CONSISTENT_SNAPSHOTS_MAX: usize = 4;
 /// How long a snapshot waits for its next request.
 const KEPT_FOR: Duration = Duration::from_secs(300);
 /// Longest pause of the log, whatever the request specifies.
@@ -41,7 +41,7 @@ const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// A partition's consistent snapshots, by id.
 #[derive(Default)]
-pub(super) struct Cuts(Mutex<SortedMap<u64, Arc<ConsistentSnapshot>>>);
+pub(super) struct ConsistentSnapshots(Mutex<SortedMap<u64, Arc<ConsistentSnapshot>>>);
 
 struct ConsistentSnapshot {
     /// Set while the log is paused.
@@ -68,7 +68,7 @@ struct Copied {
     configuration: Vec<(String, String)>,
 }
 
-impl Cuts {
+impl ConsistentSnapshots {
     /// Handles one step of a snapshot. If there are `turns`, the partition needs one of them to copy its workers.
     pub(super) fn handle(
         self: &Arc<Self>,
@@ -87,14 +87,14 @@ impl Cuts {
             }
             // A retry must not pause the log again, because other partitions may already have resumed.
             (Step::Hold { .. }, Some(_)) => delivery.reply(Ok(Bytes::new())),
-            (Step::Release, Some(cut)) => delivery.reply(cut.release(turns).map(done)),
+            (Step::Release, Some(snapshot_id)) => delivery.reply(snapshot_id.release(turns).map(done)),
             (Step::End, _) => {
                 self.remove(id);
                 delivery.reply(Ok(Bytes::new()));
             }
-            (step, Some(cut)) => {
-                *cut.expires_at.lock() = Instant::now() + KEPT_FOR;
-                let stage = cut.stage.subscribe();
+            (step, Some(snapshot_id)) => {
+                *snapshot_id.expires_at.lock() = Instant::now() + KEPT_FOR;
+                let stage = snapshot_id.stage.subscribe();
                 task::spawn(async move { delivery.reply(respond_from_copy(stage, partition, step).await) });
             }
             (_, None) => delivery.reply(Err(lost())),
@@ -102,20 +102,25 @@ impl Cuts {
     }
 
     fn hold(self: &Arc<Self>, log: &WorkerLog, id: u64, within: Duration) -> Result<(), CallError> {
-        let cut = Arc::new(ConsistentSnapshot {
+        let snapshot_id = Arc::new(ConsistentSnapshot {
             held: Mutex::new(Some(log.begin_consistent_snapshot()?)),
             stage: watch::Sender::new(Stage::Held),
             expires_at: Mutex::new(Instant::now() + KEPT_FOR),
             tasks: Mutex::default(),
         });
-        let timer =
-            task::spawn(expire(Arc::downgrade(self), Arc::downgrade(&cut), id, Instant::now() + within));
-        cut.tasks.lock().push(AbortOnDropHandle::new(timer));
+        let timer = task::spawn(expire(
+            Arc::downgrade(self),
+            Arc::downgrade(&snapshot_id),
+            id,
+            Instant::now() + within,
+        ));
+        snapshot_id.tasks.lock().push(AbortOnDropHandle::new(timer));
 
         let mut all = self.0.lock();
-        let first = all.iter().min_by_key(|(_, cut)| *cut.expires_at.lock()).map(|(id, _)| *id);
-        let is_full = all.len() >= CUTS_MAX;
-        all.insert(id, cut);
+        let first =
+            all.iter().min_by_key(|(_, snapshot_id)| *snapshot_id.expires_at.lock()).map(|(id, _)| *id);
+        let is_full = all.len() >= CONSISTENT_SNAPSHOTS_MAX;
+        all.insert(id, snapshot_id);
         drop(all);
 
         if let Some(first) = first
@@ -133,7 +138,7 @@ impl Cuts {
     }
 }
 
-impl fmt::Debug for Cuts {
+impl fmt::Debug for ConsistentSnapshots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cuts").finish_non_exhaustive()
     }
@@ -163,7 +168,7 @@ impl ConsistentSnapshot {
     }
 
     /// Resumes a log that nobody has resumed. Otherwise a backup that dies would block all writes.
-    fn give_up_hold(&self) {
+    fn end_stale_hold(&self) {
         let mut held = self.held.lock();
         if held.take().is_some() {
             self.stage.send_replace(Stage::Lost);
@@ -171,11 +176,16 @@ impl ConsistentSnapshot {
     }
 }
 
-async fn expire(all: Weak<Cuts>, cut: Weak<ConsistentSnapshot>, id: u64, held_until: Instant) {
+async fn expire(
+    all: Weak<ConsistentSnapshots>,
+    snapshot_id: Weak<ConsistentSnapshot>,
+    id: u64,
+    held_until: Instant,
+) {
     sleep_until(held_until).await;
-    cut.upgrade().iter().for_each(|cut| cut.give_up_hold());
+    snapshot_id.upgrade().iter().for_each(|snapshot_id| snapshot_id.end_stale_hold());
 
-    while let Some(expires_at) = cut.upgrade().map(|cut| *cut.expires_at.lock())
+    while let Some(expires_at) = snapshot_id.upgrade().map(|snapshot_id| *snapshot_id.expires_at.lock())
         && Instant::now() < expires_at
     {
         sleep_until(expires_at).await;

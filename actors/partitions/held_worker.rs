@@ -63,7 +63,7 @@ impl HeldWorker {
                     // A state that is rejected permanently would never be merged, so let its sender retry.
                     let may_retry = delivery.message == merging::message_id()
                         || (self.has_sessions && delivery.is_session_request());
-                    delivery.reply(Err(if may_retry { CallError::NotReady } else { self.refusal() }));
+                    delivery.reply(Err(if may_retry { CallError::NotReady } else { self.rejection() }));
                 }
             }
             PartitionWorkerMsg::Finish(_)
@@ -73,7 +73,7 @@ impl HeldWorker {
         }
     }
 
-    fn refusal(&self) -> CallError {
+    fn rejection(&self) -> CallError {
         let Self { kind, why: reason, .. } = self;
         CallError::Rejected(
             format!("{kind} does not run yet: {reason}; nothing changed; retry after the deploy").into(),

@@ -33,7 +33,7 @@ mod state_transfer;
 mod unregistered;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -42,7 +42,6 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tumen_core::MonotonicTime;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::identity::LogPosition;
@@ -99,8 +98,6 @@ pub struct Router {
 struct RouterParts {
     me: NodeBoot,
     routing_table: ArcSwap<RoutingTable>,
-    /// A copy of the routing table's flag, which each call reads twice. Loading the table would cost two atomic writes.
-    is_without_old_nodes: AtomicBool,
     /// Incremented after each change of the routing table. It invalidates each [`WorkerRoute`].
     table_changes: AtomicU32,
     version: watch::Sender<Version>,
@@ -139,7 +136,6 @@ impl Router {
             me,
             timer: SharedTimer::new(transport.control_runtime()),
             routing_table: ArcSwap::default(),
-            is_without_old_nodes: RoutingTable::default().all_know_movable_ids().into(),
             table_changes: AtomicU32::new(1),
             version: watch::Sender::new(Version::ZERO),
             worker_table,
@@ -188,26 +184,14 @@ impl Router {
             return;
         }
         self.shared.unregistered.handle_snapshot(snapshot);
-        self.shared.casts.handle_snapshot(snapshot);
         self.shared.lease_guard.actor_tracker().callers().forget_returned(snapshot);
-        self.shared
-            .lease_guard
-            .actor_tracker()
-            .callers()
-            .set_all_read_ids(snapshot.all_have(Feature::CallIds));
-        self.shared.lease_guard.actor_tracker().callers().set_members(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);
     }
 
     fn store_table(&self, table: RoutingTable) {
-        let is_without_old_nodes = table.all_know_movable_ids();
-        // Clear the flag before the table is stored, and set it afterwards. That way it is never true while the table's
-        // own flag is false.
-        self.shared.is_without_old_nodes.fetch_and(is_without_old_nodes, Ordering::SeqCst);
         self.shared.routing_table.store(Arc::new(table));
         self.shared.table_changes.fetch_add(1, Ordering::Release);
-        self.shared.is_without_old_nodes.store(is_without_old_nodes, Ordering::SeqCst);
     }
 
     fn clear(&self) {
@@ -304,17 +288,7 @@ impl Router {
         options: CallOptions,
         position: Option<&'a Mutex<LogPosition>>,
     ) -> Call<'a> {
-        let began_without_old_nodes = self.is_without_old_nodes();
-        Call {
-            target,
-            message,
-            body,
-            options,
-            position,
-            key_details: None,
-            number: None,
-            began_without_old_nodes,
-        }
+        Call { target, message, body, options, position, key_details: None, number: None }
     }
 
     /// Durations of the calls that the application has made on this node.
@@ -345,12 +319,6 @@ impl Router {
 
     fn now(&self) -> MonotonicTime {
         self.shared.lease_guard.now()
-    }
-
-    /// Returns whether all members know movable ids.
-    #[inline]
-    pub fn is_without_old_nodes(&self) -> bool {
-        self.shared.is_without_old_nodes.load(Ordering::SeqCst)
     }
 }
 

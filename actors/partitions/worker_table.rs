@@ -24,7 +24,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
-use super::backup::Cuts;
+use super::backup::ConsistentSnapshots;
 use super::promotions::Promotions;
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
@@ -131,7 +131,7 @@ pub struct WorkerSlot {
     /// The partition's log, once a replicated worker has started.
     log: OnceLock<WorkerLog>,
     tasks: TaskGroup,
-    pub(super) cuts: Arc<Cuts>,
+    pub(super) consistent_snapshots: Arc<ConsistentSnapshots>,
 }
 
 /// Sends messages to one running worker.
@@ -227,22 +227,22 @@ impl Mailbox {
     pub fn deliver(&self, mut batch: Vec<Delivery>) -> Vec<Delivery> {
         let ahead = self.waiting();
         let room = MAILBOX_LEN_MAX.saturating_sub(ahead);
-        let mut refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
-        refused.extend(batch.extract_if(.., |it| it.needs_room(ahead) && !self.find_capacity(it)));
-        if !refused.is_empty() {
+        let mut rejected = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
+        rejected.extend(batch.extract_if(.., |it| it.needs_room(ahead) && !self.find_capacity(it)));
+        if !rejected.is_empty() {
             self.supervised.record_overload();
         }
         let backlog = self.supervised.backlog();
         if batch.iter().any(|delivery| delivery.must_enter(backlog)) {
-            refused.extend(batch.extract_if(.., |delivery| !self.admits(delivery)));
+            rejected.extend(batch.extract_if(.., |delivery| !self.admits(delivery)));
         }
         if !batch.is_empty() {
             self.waiting.fetch_add(batch.len(), Ordering::Relaxed);
             // A worker that has just stopped drops the batch, and each dropped delivery responds to its caller.
             drop(self.inbox.put(batch));
         }
-        refused.iter().for_each(|delivery| delivery.count_rejection(&self.supervised));
-        refused
+        rejected.iter().for_each(|delivery| delivery.count_rejection(&self.supervised));
+        rejected
     }
 
     /// Charges an application message to the node's budget. Returns `false` if there is no capacity.
@@ -302,7 +302,7 @@ impl WorkerSlot {
             started: AtomicUsize::new(0),
             log: OnceLock::new(),
             tasks: TaskGroup::default(),
-            cuts: Arc::default(),
+            consistent_snapshots: Arc::default(),
         }
     }
 
@@ -376,7 +376,7 @@ impl WorkerSlot {
             return Err(CallError::Timeout { maybe_applied: false });
         }
         if !lease_guard.is_open_at(now) {
-            return Err(lease_guard.refusal());
+            return Err(lease_guard.rejection());
         }
 
         if restore::Clear::is_id(delivery.message)

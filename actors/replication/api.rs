@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::broadcast;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Kind, NodeName, PartitionId};
 use tumen_core::partitions::damage::{RowsNotAbandoned, RowsPage};
 use tumen_core::partitions::identity::LogPosition;
@@ -75,8 +74,8 @@ impl Replication {
     }
 
     /// Discards the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
-    pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotAbandoned> {
-        self.parts.repairs.give_up_rows(partition).await
+    pub async fn abandon_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotAbandoned> {
+        self.parts.repairs.abandon_rows(partition).await
     }
 
     /// The partitions in which any node reports rows that no replica can read, sorted.
@@ -173,12 +172,6 @@ impl Replication {
     /// `async` mode, a crash of this node loses at most this many entries of each partition that it leads.
     pub fn lag_max(&self) -> u64 {
         self.parts.replicas.config().pending_entries_max
-    }
-
-    /// Encoding for states, changes and messages that every member of the newest snapshot can read.
-    #[inline]
-    pub fn encoding(&self) -> Encoding {
-        self.parts.replicas.kinds().common_encoding().get()
     }
 
     /// The kinds of this node's program, peers and cluster.

@@ -1,4 +1,8 @@
-//! Decides what this node has capacity for, based on its last measurement.
+//! Decides whether this node has room for more replicated data: for a new replica, for log entries, and for the files of
+//! tables.
+//!
+//! A task measures disk and memory periodically, and passes the result to [`CapacityGuard::handle_usage`]. All decisions
+//! use that last measurement, so none of them does I/O.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,7 +17,7 @@ use tumen_core::storage::MemoryBudget;
 
 use crate::overload::capacity::{Usage, WriteGate};
 
-/// Bounds of the write buffer of an arriving table, in bytes.
+/// Bounds of the write buffer of a table that this node receives from another replica, in bytes.
 const BUFFER_LEN_MIN: u64 = 256 << 10;
 const BUFFER_LEN_MAX: u64 = 16 << 20;
 
@@ -62,23 +66,25 @@ impl CapacityGuard {
         self.usage.load().budgets.iter().any(|budget| budget.level == Level::Full)
     }
 
-    /// Returns whether a request has entries that must wait, either for checkpoints or for capacity.
+    /// Returns whether this replica must reject a request's entries for now, because checkpoints are behind or the node is
+    /// full. Entries of the name directories are always accepted.
     pub(super) fn lacks_capacity_for(&self, request: &Request<Bytes>) -> bool {
         let Request::Append { fence, entries, in_sync_store_id, .. } = request else { return false };
-        // Nothing throttles the writes for an uncounted replica, so check the capacity here.
+        // A primary slows down only for the replicas that count for its quorums. Any other replica must protect itself.
         let would_overflow = || in_sync_store_id.is_none() && !self.has_capacity_for_copy();
         !entries.is_empty()
             && fence.partition.group == GroupId::Users
             && (self.write_gate.is_critical() || would_overflow())
     }
 
-    /// The sizes of the write buffer with which a table gets its first files, in bytes.
+    /// The sizes at which a table that is only in memory moves to files, in bytes. A smaller table isn't worth files, and a
+    /// larger one wouldn't fit on the disk.
     pub(super) fn lens_for_first_files(&self, replica_count: usize) -> RangeInclusive<u64> {
         self.budget.small_table_len(replica_count)..=self.capacity_for_files()
     }
 
-    /// Returns whether the transfer of a table may continue. It may use the reserve, because it can replace a larger
-    /// table.
+    /// Returns whether the transfer of a table may continue. It may continue on a node that rejects writes,
+    /// because the new table can replace a larger one. It leaves only 1/32 of the limit, and at most 32 MiB.
     pub(super) fn has_capacity_for_copy(&self) -> bool {
         self.usage
             .load()
@@ -94,6 +100,7 @@ impl CapacityGuard {
         on_disk.map_or(u64::MAX, Budget::capacity_for_files)
     }
 
+    /// Returns whether the disk is almost full, or full.
     pub(super) fn is_disk_short(&self) -> bool {
         self.usage()
             .budgets

@@ -7,8 +7,8 @@
 //!                                └ intact again: nothing changes
 //! ```
 
+mod abandoning;
 mod fetching;
-mod giving_up;
 mod reading;
 pub(super) mod reports;
 mod scrub;
@@ -57,9 +57,6 @@ struct Attempts {
     first_at: MonotonicTime,
     next_at: MonotonicTime,
     laggards: Laggards,
-    /// True once an operator has queried rows that this replica could not fetch. A node without `Feature::Supervision`
-    /// may then discard them without notice.
-    may_follow_loss: bool,
 }
 
 /// Statistics about the damage on one node.
@@ -78,7 +75,7 @@ pub struct RepairStats {
 
 impl Attempts {
     fn new(now: MonotonicTime) -> Self {
-        Self { first_at: now, next_at: now, laggards: Laggards::default(), may_follow_loss: false }
+        Self { first_at: now, next_at: now, laggards: Laggards::default() }
     }
 }
 
@@ -239,16 +236,6 @@ impl Repairs {
         let Fetched { gaps, obstacles } = self.fetch_gaps(disk, replica, &mut attempts.laggards).await?;
         if gaps.missing.is_empty() {
             table.set_outlook(Outlook::Lasting);
-            if attempts.may_follow_loss {
-                // Quarantine a copy first, because this replica's older files may have rows that the other replica's
-                // files don't.
-                let kept = self
-                    .storage
-                    .set_aside(replica, "another replica may have given up its damaged rows")
-                    .await;
-                kept.map_err(|error| TableError::Postponed(error.to_string()))?;
-                attempts.may_follow_loss = false;
-            }
             return self.rewrite(disk, replica).await;
         }
 

@@ -81,7 +81,7 @@ impl Leadership {
         }
         let Some(assignment) = snapshot.assignment(fence.partition) else { return };
         let replica = self.replicas.get_or_create(fence.partition);
-        if uncounted::is_given_up(snapshot, &replica) {
+        if uncounted::has_failed_permanently(snapshot, &replica) {
             // The epoch is released once the replica is quarantined.
             return;
         }

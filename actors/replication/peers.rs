@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
@@ -59,8 +58,7 @@ impl Peers {
     ) -> Vec<&'a Member> {
         let counts =
             |member: &Member| snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(member.name()));
-        let responses =
-            |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
+        let responses = |member: &Member| self.is_connected(member.name());
         let mut members: Vec<_> = snapshot
             .members
             .iter()

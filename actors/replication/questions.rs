@@ -64,8 +64,8 @@ impl ReplicaRequestHandler {
             ReplicaRequest::ReadRows { partition, generation, range } => {
                 ReplicaRequestReply::Rows(self.repairs.read_rows(partition, generation, range).await)
             }
-            ReplicaRequest::LostRows { partition, gives_up } => {
-                ReplicaRequestReply::LostRows(self.repairs.handle_lost_rows(partition, gives_up).await)
+            ReplicaRequest::LostRows { partition, accepts_loss } => {
+                ReplicaRequestReply::LostRows(self.repairs.handle_lost_rows(partition, accepts_loss).await)
             }
             ReplicaRequest::SetAside(partition) => ReplicaRequestReply::SetAside(
                 self.repairs.handle_set_aside(partition).await.map_err(|error| error.to_string()),

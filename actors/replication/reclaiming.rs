@@ -75,9 +75,9 @@ impl Reclaimer {
     }
 
     /// Trims the logs of all replicas, or only of those whose tables have shrunk.
-    async fn reclaim(&self, cuts_all: bool) -> Result<(), StoreError> {
+    async fn reclaim(&self, trims_all: bool) -> Result<(), StoreError> {
         let mut replicas = self.replicas.all().to_vec();
-        replicas.retain(|replica| cuts_all || replica.has_shrunk());
+        replicas.retain(|replica| trims_all || replica.has_shrunk());
         // Replicas that have shrunk go first, because they free space for the others.
         replicas.shared_sort_by_cached_key(|replica| !replica.has_shrunk());
 
@@ -90,7 +90,7 @@ impl Reclaimer {
 
             let usage = replica.disk_usage();
             if let Some(disk) = disk
-                && usage.can_cut_log
+                && usage.can_trim_log
                 && replica.request_state_write()
             {
                 self.state_writer.write_state(disk, replica).await;
@@ -104,7 +104,7 @@ impl Reclaimer {
         }
 
         match disk {
-            Some(disk) if !replicas.is_empty() => disk.free_space(&self.replicas, cuts_all).await,
+            Some(disk) if !replicas.is_empty() => disk.free_space(&self.replicas, trims_all).await,
             _ => Ok(()),
         }
     }

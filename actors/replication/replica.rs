@@ -502,7 +502,7 @@ impl LocalReplica {
         snapshot: &Snapshot,
         out: &mut ReplicaActions,
     ) {
-        let group = if snapshot.has_tables() { snapshot.group(self.partition.group) } else { None };
+        let group = snapshot.group(self.partition.group);
         self.tell_primary(out, |logic| {
             logic.handle_replication(now, group.map(|group| group.spec.replication))
         });

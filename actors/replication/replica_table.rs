@@ -198,7 +198,7 @@ impl ReplicaTable {
         let kinds = self.kinds.of(GroupId::Users);
         let kind_ids = kinds.kind_ids();
         let obstacle = |kind: &ReplicatedKind| match &kind_ids {
-            Some(kind_ids) => snapshot.kind_obstacle(kind_ids, &kind.name, kind.mode),
+            Some(_) => snapshot.kind_obstacle(&kind.name, kind.mode),
             None => {
                 Some("its node cannot tell the kinds in the cluster's data apart, see `GET /ready` there")
             }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! [`records`] has the format, [`journal`] has the files, and [`trimming`] frees them. [`states`] writes state
-//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`Disk::take_batch`]
-//! replaces the fsync. [`loading`] reads both formats when the node starts. [`writer`] runs the writes, and [`storage`]
+//! snapshots, and [`tables`] decides about checkpoints and merges. [`loading`] reads
+//! everything when the node starts. [`writer`] runs the writes, and [`storage`]
 //! is the interface for the rest of the node. After damage, loading uses [`setting_aside`], [`rebuilding`] and
 //! [`remnants`].
 
@@ -19,8 +19,6 @@ pub mod offline;
 pub(super) mod purging;
 mod rebuilding;
 mod remnants;
-#[cfg(test)]
-mod run_files_tests;
 mod scrubbing;
 mod setting_aside;
 mod snapshot;
@@ -43,18 +41,16 @@ use tokio::sync::Notify;
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{ClusterId, NodeName, PartitionId};
+use tumen_core::ids::{ClusterId, PartitionId};
 use tumen_core::storage::StoreMark;
 use tumen_storage::journal;
 pub(super) use tumen_storage::journal::records;
 
 use self::lag::{DiskLag, Unsynced};
-use self::records::OlderVersions;
 use self::states::NamedFiles;
 pub(super) use self::tables::{SMALL_MERGE_LEN, TableMaintenance};
 use self::trimming::{Limits, Trimming};
 use super::replica::LocalReplica;
-use crate::calls::ClusterKinds;
 use crate::store::{Batch, Store, StoreError};
 use crate::table::TableFiles;
 
@@ -73,11 +69,8 @@ pub(crate) struct Disk {
     /// Signals that the journal has grown, and that a table has another run.
     checkpoint_wake: Notify,
     merge_wake: Notify,
-    /// True once the cluster has switched its formats, and once the journal is in segments.
-    wants_segments: AtomicBool,
-    has_segments: AtomicBool,
-    /// Held while segments are begun, freed or copied. `None` without segments.
-    trimming: tokio::sync::Mutex<Option<Trimming>>,
+    /// Held while segments are begun, freed or copied.
+    trimming: tokio::sync::Mutex<Trimming>,
     trim_wake: Notify,
     limits: Limits,
     /// Number of bytes that the node may use of its disk. It lowers the limits.
@@ -111,8 +104,6 @@ pub(crate) struct Queue {
     cluster: Option<ClusterId>,
     /// The newest snapshot, if the store doesn't have it yet.
     snapshot: Option<Arc<Snapshot>>,
-    /// Whether older versions may open the store, if the store doesn't have that yet.
-    older_versions: Option<OlderVersions>,
     /// True if a response is waiting for one of these changes.
     is_urgent: bool,
 }
@@ -126,9 +117,6 @@ impl Queue {
         if let Some(snapshot) = &self.snapshot {
             batch = snapshot::put(snapshot, batch);
         }
-        if let Some(older_versions) = self.older_versions {
-            batch = records::put_older_versions(older_versions, batch);
-        }
         batch
     }
 }
@@ -138,7 +126,7 @@ impl Disk {
     fn new(
         store: Store,
         journal: Journal,
-        trimming: Option<Trimming>,
+        trimming: Trimming,
         files: Arc<TableFiles>,
         named_files: NamedFiles,
         newest: u64,
@@ -151,8 +139,6 @@ impl Disk {
             named_files,
             checkpoint_wake: Notify::new(),
             merge_wake: Notify::new(),
-            wants_segments: AtomicBool::new(false),
-            has_segments: AtomicBool::new(trimming.is_some()),
             trimming: tokio::sync::Mutex::new(trimming),
             trim_wake: Notify::new(),
             limits: Limits::default(),
@@ -215,23 +201,8 @@ impl Disk {
         self.failed.get()
     }
 
-    pub(super) fn has_segments(&self) -> bool {
-        self.has_segments.load(Ordering::SeqCst)
-    }
-
     /// Brings all queued changes to the disk. No other task may do that meanwhile.
     async fn save(&self) -> Result<SyncedWrites, StoreError> {
-        if !self.has_segments() {
-            if let Some(snapshot) = self.with_queue(|queue| queue.snapshot.clone()) {
-                self.mark_version(&snapshot).await?;
-            }
-            let (batch, copy) = self.take_batch()?;
-            if !batch.is_empty() {
-                self.store.write(batch).await?;
-            }
-            return Ok(self.finish_copy(copy));
-        }
-
         // The states of deleted replicas are left to the trimming.
         let mut queue = self.with_queue(|queue| {
             let deleted = std::mem::take(&mut queue.deleted);
@@ -284,18 +255,11 @@ impl Disk {
 
     /// Stores the newest snapshot with the cluster's numbering. A node that isn't a voter has no other copy of it, and
     /// needs it to recover its cluster.
-    pub(super) fn store_snapshot(
-        &self,
-        snapshot: &Arc<Snapshot>,
-        kind_ids: Option<&KindIdTable>,
-        me: &NodeName,
-        kinds: &ClusterKinds,
-    ) {
+    pub(super) fn store_snapshot(&self, snapshot: &Arc<Snapshot>, kind_ids: Option<&KindIdTable>) {
         if self.failed().is_some() {
             return;
         }
 
-        let has_tables = snapshot.has_tables();
         let mut snapshot = Arc::clone(snapshot);
         if let Some(kind_ids) = kind_ids
             && KindIdTable::recorded_in(&snapshot).is_none()
@@ -305,23 +269,7 @@ impl Disk {
             snapshot = Arc::new(completed.sealed());
         }
 
-        // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
-        // back while it has not replaced all older nodes.
-        let is_witness = snapshot.member(me.as_str()).is_some_and(|me| me.info.weight == 0);
-        let older_versions = match kind_ids {
-            _ if snapshot.switch_stage().refuses_older_nodes() => Some(OlderVersions::Refused),
-            Some(kind_ids) if is_witness || *kind_ids == kinds.known().own_kind_ids() => {
-                Some(OlderVersions::Allowed)
-            }
-            Some(_) if snapshot.reads_kind_names() => Some(OlderVersions::Refused),
-            Some(_) | None => None,
-        };
-
-        self.with_queue(|queue| {
-            queue.snapshot = Some(snapshot);
-            queue.older_versions = older_versions.or(queue.older_versions);
-        });
-        self.wants_segments.fetch_or(has_tables, Ordering::SeqCst);
+        self.with_queue(|queue| queue.snapshot = Some(snapshot));
         self.wake.notify_one();
     }
 }

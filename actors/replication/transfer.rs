@@ -73,10 +73,6 @@ enum TransferError {
     Lane(#[from] LaneError),
     #[error("the receiver sent an invalid answer")]
     InvalidReply,
-    #[error(
-        "its table is in files, and the receiver runs a version that cannot receive those; upgrade that node"
-    )]
-    OlderReceiver,
 }
 
 /// Reason why a state is sent.
@@ -169,7 +165,7 @@ impl StateSender {
                 driver: driver.clone(),
                 handover,
                 header,
-                holds_place: true,
+                holds_slot: true,
             };
             self.local.spawn(transfer.run());
         }
@@ -205,7 +201,7 @@ struct OutgoingTransfer<P: Perform> {
     handover: Handover,
     header: StateSnapshotHeader,
     /// True while this occupies one of the slots for running transfers.
-    holds_place: bool,
+    holds_slot: bool,
 }
 
 impl<P: Perform> OutgoingTransfer<P> {
@@ -235,15 +231,10 @@ impl<P: Perform> OutgoingTransfer<P> {
             Ok(Some(reply)) => {
                 tracing::debug!(%partition, %to, "state snapshot sent");
                 // Free the slot first, because the response may request the next transfer.
-                self.free_place(false);
+                self.free_slot(false);
                 self.driver.drive(&replica, |out| replica.handle_reply(this.local.now(), reply, out));
             }
             Ok(None) => tracing::debug!(%partition, %to, "state snapshot sent, the receiver did not reply"),
-            Err(err @ TransferError::OlderReceiver) => {
-                tracing::error!(%partition, %to, error = %err, "state snapshot not sent");
-                // The primary requests the state again once this transfer is dropped. The pause limits the tries.
-                tokio::time::sleep(ADMIT_WITHIN).await;
-            }
             Err(err @ TransferError::Unwritable(_)) => {
                 tracing::error!(
                     %partition, %to, error = %err,
@@ -256,14 +247,14 @@ impl<P: Perform> OutgoingTransfer<P> {
 
     /// Frees the slot for other transfers, and queues this one again after [`RETRY_WAIT`].
     async fn retry_later(mut self) {
-        self.free_place(true);
+        self.free_slot(true);
         tokio::time::sleep(RETRY_WAIT).await;
         let this = &self.sender;
         this.start_transfers(&self.driver, this.transfers.handle_retry_due(this.local.now(), &self.handover));
     }
 
-    fn free_place(&mut self, is_retried: bool) {
-        self.holds_place = false;
+    fn free_slot(&mut self, is_retried: bool) {
+        self.holds_slot = false;
         let this = &self.sender;
         let startable =
             this.transfers.handle_send_ended(this.local.now(), &self.handover, &self.header, is_retried);
@@ -275,10 +266,10 @@ impl<P: Perform> Drop for OutgoingTransfer<P> {
     fn drop(&mut self) {
         // A node that stops starts no further transfers, and it may have no runtime.
         let is_stopping = self.sender.local.stopping.is_cancelled();
-        if !self.holds_place || is_stopping || tokio::runtime::Handle::try_current().is_err() {
+        if !self.holds_slot || is_stopping || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        self.free_place(false);
+        self.free_slot(false);
         // The primary decides again what the replica needs.
         if let Some(replica) = self.sender.replicas.get(self.handover.partition) {
             let now = self.sender.local.now();

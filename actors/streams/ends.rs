@@ -122,7 +122,7 @@ impl Sender {
 
     fn require_lease(&self) {
         if !self.check_owner() {
-            self.pipe.cut(StreamAborted::NoLease);
+            self.pipe.abort(StreamAborted::NoLease);
         }
     }
 
@@ -133,12 +133,12 @@ impl Sender {
         // An instance is marked as replaced before its node's next lease is valid, so one check for each lease is enough.
         if self.checked_lease.load(Ordering::Acquire) != lease_end.as_nanos() {
             if self.owner.is_replaced() {
-                self.pipe.cut(StreamAborted::ActorEnded);
+                self.pipe.abort(StreamAborted::ActorEnded);
             }
             self.checked_lease.store(lease_end.as_nanos(), Ordering::Release);
         }
         if self.owner.signal().is_stopping() {
-            self.pipe.cut(StreamAborted::ActorEnded);
+            self.pipe.abort(StreamAborted::ActorEnded);
         }
         lease_guard.now() < lease_end
     }
@@ -146,7 +146,7 @@ impl Sender {
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        self.pipe.cut(if self.owner.signal().is_stopping() {
+        self.pipe.abort(if self.owner.signal().is_stopping() {
             StreamAborted::ActorEnded
         } else {
             StreamAborted::Dropped
@@ -169,7 +169,7 @@ impl Reader {
 
         let is_stopping = streams.state.lock().is_stopping;
         match &pipe {
-            Ok(pipe) if is_stopping => pipe.cut(StreamAborted::Stopping),
+            Ok(pipe) if is_stopping => pipe.abort(StreamAborted::Stopping),
             Ok(pipe) => pipe.send_heartbeat(),
             Err(_) => {}
         }
@@ -178,7 +178,7 @@ impl Reader {
 
     /// Returns the next item, or the end.
     pub fn poll_item(&self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
-        let pipe = self.0.as_ref().map_err(|err| End::Cut(err.to_string()))?;
+        let pipe = self.0.as_ref().map_err(|err| End::Aborted(err.to_string()))?;
         let budget = ready!(coop::poll_proceed(cx));
         let item = ready!(pipe.poll_item(cx));
         budget.made_progress();

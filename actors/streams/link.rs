@@ -165,3 +165,14 @@ async fn deliver(streams: &Streams, to: &NodeBoot, request: &[u8]) -> Vec<bool> 
         maintenance_timer::sleep(RETRY_AFTER).await;
     }
 }
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<Batch>("streams_link::Batch");
+        crate::pinned::assert_bytes::<Message>("streams_link::Message");
+    }
+}

@@ -129,7 +129,7 @@ impl Pipe {
     }
 
     /// Like [`Self::end`], for when the runtime aborts the stream.
-    pub(super) fn cut(self: &Arc<Self>, reason: StreamAborted) {
+    pub(super) fn abort(self: &Arc<Self>, reason: StreamAborted) {
         self.update(|state| self.record_abort(state, reason));
     }
 
@@ -148,7 +148,7 @@ impl Pipe {
     pub(super) fn release(self: &Arc<Self>) {
         self.update(|state| {
             state.clear();
-            state.end = Some(End::Cut(String::new()));
+            state.end = Some(End::Aborted(String::new()));
             state.is_released = true;
         });
         self.streams.remove(self.id);
@@ -156,7 +156,7 @@ impl Pipe {
 
     /// The other node is unreachable, or doesn't know the stream. A reader still gets the items that have arrived.
     pub(super) fn handle_lost(self: &Arc<Self>, reason: StreamAborted) {
-        self.cut(reason);
+        self.abort(reason);
         if !self.is_read_here() {
             self.release();
         }
@@ -318,8 +318,8 @@ impl Pipe {
     fn record_abort(&self, state: &mut State, reason: StreamAborted) {
         if state.end.is_none() {
             tracing::debug!(pipe = self.id, peer = ?state.peer, why = %reason, "stream aborted");
-            self.streams.cut.fetch_add(1, Ordering::Relaxed);
-            state.end = Some(End::Cut(reason.to_string()));
+            self.streams.aborted.fetch_add(1, Ordering::Relaxed);
+            state.end = Some(End::Aborted(reason.to_string()));
         }
     }
 }
@@ -334,11 +334,11 @@ impl LinkedStream for Pipe {
     }
 
     fn handle_owner_ended(self: Arc<Self>) {
-        self.cut(StreamAborted::ActorEnded);
+        self.abort(StreamAborted::ActorEnded);
     }
 
     fn handle_task_failed(self: Arc<Self>) {
-        self.cut(StreamAborted::TaskFailed);
+        self.abort(StreamAborted::TaskFailed);
     }
 }
 

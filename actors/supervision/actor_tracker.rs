@@ -23,7 +23,7 @@ use super::history::{History, Past};
 use super::ledger::{Count, KindCount, Ledger};
 use super::observed::RuntimeActor;
 use super::own_starts::OwnStarts;
-use super::reported::{Reported, ReportedTroubles};
+use super::reported::{Reported, ReportedProblems};
 use super::run::catch_panic;
 use super::stop_signal::StopSignal;
 use super::supervised_instance::{Instance, SupervisedInstance};
@@ -96,7 +96,7 @@ pub(super) struct TrackerRecords {
     pub(super) history: Mutex<History>,
     /// In start order.
     pub(super) runtime_actors: Mutex<Vec<RuntimeActor>>,
-    pub(super) reported: ReportedTroubles,
+    pub(super) reported: ReportedProblems,
     pub(super) injector: OnceLock<Injector>,
     #[cfg(feature = "testing")]
     explorer: OnceLock<Arc<dyn super::Explorer>>,
@@ -127,7 +127,7 @@ impl ActorTracker {
             ledger: Mutex::default(),
             history: Mutex::default(),
             runtime_actors: Mutex::default(),
-            reported: ReportedTroubles::default(),
+            reported: ReportedProblems::default(),
             injector: OnceLock::new(),
             #[cfg(feature = "testing")]
             explorer: OnceLock::new(),
@@ -214,8 +214,8 @@ impl ActorTracker {
 
     /// Reports a problem until the result is dropped. Another report of the same problem replaces the detail, and keeps
     /// the age.
-    pub fn report(&self, actor: ActorName, trouble: Trouble, detail: impl Into<String>) -> Reported {
-        self.0.reported.add(self.0.clock.now(), actor, trouble, &detail.into())
+    pub fn report(&self, actor: ActorName, problem: Trouble, detail: impl Into<String>) -> Reported {
+        self.0.reported.add(self.0.clock.now(), actor, problem, &detail.into())
     }
 
     /// Records a failure. Health reports those that repeat.

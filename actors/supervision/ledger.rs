@@ -22,7 +22,7 @@ pub enum Count {
     /// A start failed.
     FailedStart,
     /// An actor exceeded its limit of restarts.
-    GiveUp,
+    PermanentFailure,
     /// An accepted cast was not handled, for this reason.
     DroppedCast(&'static str),
     /// A handler or hook panicked.
@@ -99,21 +99,21 @@ impl Ledger {
         &mut self,
         now: MonotonicTime,
         actor: &ActorName,
-        trouble: Trouble,
+        problem: Trouble,
         error: &str,
     ) {
         let first =
             || Failures { streak: Streak::new(now), last_name: String::new(), last_error: String::new() };
         let record = self.record(actor);
-        if trouble == Trouble::Overloaded {
+        if problem == Trouble::Overloaded {
             record.add_overload(now, &actor.name);
         }
 
         let all = &mut record.failures;
-        if let Some(previous) = all.get_mut(&trouble) {
+        if let Some(previous) = all.get_mut(&problem) {
             previous.streak.handle_failure(now);
         }
-        let failures = all.entry(trouble).or_insert_with(first);
+        let failures = all.entry(problem).or_insert_with(first);
         failures.last_name.clone_from(&actor.name);
         // An overloaded actor comes here for each message, always with the same text.
         if failures.last_error != error {
@@ -144,22 +144,22 @@ impl Ledger {
 
     /// Returns the actors that are repeatedly overloaded. Other kinds with recurring failures are listed with the actor
     /// that failed last.
-    pub(super) fn troubles(&mut self, now: MonotonicTime) -> Vec<(Trouble, Case)> {
+    pub(super) fn problems(&mut self, now: MonotonicTime) -> Vec<(Trouble, Case)> {
         let mut found = Vec::new();
         for (&role, kinds) in &mut self.kinds {
             for (kind, record) in kinds {
                 record.overloads.retain(|_, streak| !streak.is_calm(now));
-                for (&trouble, Failures { streak, last_name, last_error }) in &record.failures {
-                    let Some(age) = streak.troubled_for(now) else { continue };
+                for (&problem, Failures { streak, last_name, last_error }) in &record.failures {
+                    let Some(age) = streak.unhealthy_for(now) else { continue };
                     let mut actors =
-                        if trouble == Trouble::Overloaded { record.overloaded(now) } else { Vec::new() };
+                        if problem == Trouble::Overloaded { record.overloaded(now) } else { Vec::new() };
                     if actors.is_empty() {
                         actors.push((last_name, age));
                     }
 
                     for (name, age) in actors {
                         let detail = format!("{last_error} ({} failures of its kind)", streak.failures());
-                        found.push((trouble, Case { actor: ActorName::new(role, kind, name), detail, age }));
+                        found.push((problem, Case { actor: ActorName::new(role, kind, name), detail, age }));
                     }
                 }
             }
@@ -179,6 +179,6 @@ impl KindRecord {
 
     /// The names of the overloaded actors, each with how long it has been overloaded.
     fn overloaded(&self, now: MonotonicTime) -> Vec<(&String, Duration)> {
-        self.overloads.iter().filter_map(|(name, streak)| Some((name, streak.troubled_for(now)?))).collect()
+        self.overloads.iter().filter_map(|(name, streak)| Some((name, streak.unhealthy_for(now)?))).collect()
     }
 }

@@ -5,14 +5,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::supervision::{ActorName, Finding, Trouble, TroubleReport, shortened};
+use tumen_core::supervision::{ActorName, Finding, ProblemReport, Trouble, shortened};
 use tumen_core::{MonotonicTime, SortedMap};
 
 type StartNow = Arc<dyn Fn() + Send + Sync>;
 
 /// The reported problems of a node. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct ReportedTroubles(Arc<Mutex<SortedMap<ReportTarget, Entry>>>);
+pub(super) struct ReportedProblems(Arc<Mutex<SortedMap<ReportTarget, Entry>>>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReportTarget {
@@ -28,25 +28,25 @@ struct Entry {
     start_now: Option<StartNow>,
 }
 
-impl ReportedTroubles {
+impl ReportedProblems {
     pub(super) fn add(
         &self,
         now: MonotonicTime,
         actor: ActorName,
-        trouble: Trouble,
+        problem: Trouble,
         detail: &str,
     ) -> Reported {
-        let subject = ReportTarget { actor, trouble };
+        let subject = ReportTarget { actor, trouble: problem };
         let mut entries = self.0.lock();
         let new = Entry { since: now, detail: String::new(), holders: 0, start_now: None };
         let entry = entries.entry(subject.clone()).or_insert(new);
         entry.holders += 1;
         entry.detail = shortened(detail);
-        Reported { troubles: self.clone(), subject }
+        Reported { problems: self.clone(), subject }
     }
 
     /// Summarises these problems together with `others`.
-    pub(super) fn report_with(&self, now: MonotonicTime, others: &[Finding<'_>]) -> TroubleReport {
+    pub(super) fn report_with(&self, now: MonotonicTime, others: &[Finding<'_>]) -> ProblemReport {
         let entries = self.0.lock();
         let own = entries.iter().map(|(subject, entry)| Finding {
             actor: &subject.actor,
@@ -54,7 +54,7 @@ impl ReportedTroubles {
             detail: &entry.detail,
             age: now.since(entry.since),
         });
-        TroubleReport::new(own.chain(others.iter().copied()))
+        ProblemReport::new(own.chain(others.iter().copied()))
     }
 
     /// Immediately starts actors that are in backoff or have permanently failed. Returns whether there are any.
@@ -72,7 +72,7 @@ impl ReportedTroubles {
 /// Keeps a problem listed in health and metrics until it is dropped.
 #[must_use = "the trouble ends when this is dropped"]
 pub struct Reported {
-    troubles: ReportedTroubles,
+    problems: ReportedProblems,
     subject: ReportTarget,
 }
 
@@ -81,14 +81,14 @@ impl Reported {
     pub fn on_restart(self, start_now: impl Fn() + Send + Sync + 'static) -> Self {
         let start_now: StartNow = Arc::new(start_now);
         // A function may own other reports, so it is dropped without the lock.
-        let _former = self.troubles.0.lock().get_mut(&self.subject).map(|it| it.start_now.replace(start_now));
+        let _former = self.problems.0.lock().get_mut(&self.subject).map(|it| it.start_now.replace(start_now));
         self
     }
 }
 
 impl Drop for Reported {
     fn drop(&mut self) {
-        let mut entries = self.troubles.0.lock();
+        let mut entries = self.problems.0.lock();
         let Some(entry) = entries.get_mut(&self.subject) else { return };
         entry.holders -= 1;
         if entry.holders == 0 {

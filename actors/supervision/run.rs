@@ -57,7 +57,7 @@ pub enum Interrupted {
     PassedOn(String),
     /// The code was not run, because the node's threads are saturated or its concurrency limit is reached.
     #[error("its node is overloaded")]
-    Refused,
+    Rejected,
     /// The instance was replaced, so another instance may be running.
     #[error("another instance has replaced it")]
     Replaced,
@@ -80,7 +80,7 @@ impl Interrupted {
         match self {
             Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
             Self::Failed(reason) | Self::PassedOn(reason) => CallError::Rejected(reason.clone().into()),
-            Self::Refused => CallError::Overloaded,
+            Self::Rejected => CallError::Overloaded,
             Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
                 CallError::WorkerFailed(self.to_string().into())
             }
@@ -211,7 +211,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self
     }
 
-    /// Sets the message's gate, which may fail the run with [`Interrupted::Refused`] before its first poll.
+    /// Sets the message's gate, which may fail the run with [`Interrupted::Rejected`] before its first poll.
     #[inline]
     pub(crate) fn behind(mut self, gate: Option<Box<Gate>>) -> Self {
         self.guard.gate = gate;
@@ -376,7 +376,7 @@ impl Guard<'_> {
                 if let Some(key) = self.waiter.take() {
                     self.supervised.instance().remove_waiter(key);
                 }
-                Err(Interrupted::Refused)
+                Err(Interrupted::Rejected)
             }
             Poll::Ready(true) => {
                 self.gate = None;
@@ -557,7 +557,7 @@ impl Guard<'_> {
         }
 
         let count = match reason {
-            Interrupted::Failed(_) | Interrupted::PassedOn(_) | Interrupted::Refused => return,
+            Interrupted::Failed(_) | Interrupted::PassedOn(_) | Interrupted::Rejected => return,
             // It has never begun.
             Interrupted::Replaced if self.waiter.is_none() => return,
             Interrupted::Panicked(_) => Count::Panic,

@@ -1,7 +1,7 @@
 //! Builds a node's supervision tree. It sends no message, so an actor that hangs does not delay it.
 //!
 //! ```text
-//!  instances and troubles ─ by kind ─▶ ranked, without copying any text ─ the first few ─▶ entries
+//!  instances and problems ─ by kind ─▶ ranked, without copying any text ─ the first few ─▶ entries
 //! ```
 
 use std::cell::Cell;
@@ -52,7 +52,7 @@ struct Candidate<'a> {
 /// The highest rank is listed first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    is_troubled: bool,
+    is_unhealthy: bool,
     /// Whole seconds, so that short handlers don't shuffle the list.
     busy_seconds: u64,
     has_failed: bool,
@@ -62,7 +62,7 @@ struct Rank {
 impl ActorTracker {
     /// Returns the node's tree. It also lists the actors of `troubles` that do not run. This visits every actor, so call it on
     /// a thread that may block. `owned` has the children whose owner the query names.
-    pub fn tree(&self, query: &TreeQuery, owned: &BTreeSet<String>, troubles: &[Finding<'_>]) -> TreeEntry {
+    pub fn tree(&self, query: &TreeQuery, owned: &BTreeSet<String>, problems: &[Finding<'_>]) -> TreeEntry {
         let instances = self.instances(|_| true);
         let history = self.0.history.lock().clone();
         let mut survey = Survey {
@@ -75,19 +75,19 @@ impl ActorTracker {
         };
 
         // If an actor has several problems, the first one is shown.
-        let mut troubles: SortedMap<_, _> = troubles.iter().rev().map(|it| (it.actor, it)).collect();
+        let mut problems: SortedMap<_, _> = problems.iter().rev().map(|it| (it.actor, it)).collect();
         let mut kinds: SortedMap<(Role, &str), Vec<Candidate<'_>>> = SortedMap::new();
         for instance in instances.iter().map(Arc::as_ref) {
             let actor = &instance.actor;
             if let Some(link) = &instance.link {
                 survey.parts.entry(Arc::as_ptr(&link.parent)).or_default().push(instance);
             } else if is_wanted(query, actor, owned) {
-                let candidate = survey.candidate(actor, Some(instance), troubles.remove(actor));
+                let candidate = survey.candidate(actor, Some(instance), problems.remove(actor));
                 kinds.entry((actor.role, actor.kind.as_str())).or_default().push(candidate);
             }
         }
 
-        for (actor, finding) in troubles.into_iter().filter(|(actor, _)| is_wanted(query, actor, owned)) {
+        for (actor, finding) in problems.into_iter().filter(|(actor, _)| is_wanted(query, actor, owned)) {
             kinds.entry((actor.role, actor.kind.as_str())).or_default().push(survey.candidate(
                 actor,
                 None,
@@ -97,7 +97,7 @@ impl ActorTracker {
 
         let mut kinds: Vec<_> = kinds.into_values().collect();
         kinds.shared_sort_by_cached_key(|kind| {
-            (!kind.iter().any(|it| it.rank.is_troubled), kind[0].actor.is_built_in())
+            (!kind.iter().any(|it| it.rank.is_unhealthy), kind[0].actor.is_built_in())
         });
 
         let mut root = TreeEntry::new(TreeRole::Runtime, "", "NodeSupervisor");
@@ -127,7 +127,7 @@ impl Survey<'_> {
     ) -> Candidate<'a> {
         let handling = instance.and_then(|it| it.handling(self.now));
         let rank = Rank {
-            is_troubled: finding.is_some() || handling.as_ref().is_some_and(|it| it.is_stuck),
+            is_unhealthy: finding.is_some() || handling.as_ref().is_some_and(|it| it.is_stuck),
             busy_seconds: handling.as_ref().map_or(0, |it| it.age.as_secs()),
             has_failed: self.history.get(actor).is_some(),
             mailbox: instance.and_then(Instance::mailbox_len).map(|len| len as u64),
@@ -140,7 +140,7 @@ impl Survey<'_> {
         let mut group = TreeEntry::new(TreeRole::Actor(first.role), &first.kind, "");
         group.actors = Some(actors.len() as u64);
         group.mailbox = actors.iter().filter_map(|it| it.rank.mailbox).reduce(u64::saturating_add);
-        group.troubled = actors.iter().filter(|it| it.rank.is_troubled).count() as u64;
+        group.troubled = actors.iter().filter(|it| it.rank.is_unhealthy).count() as u64;
         if self.limit < actors.len() {
             actors.select_nth_unstable_by_key(self.limit, Candidate::order);
         }
@@ -159,8 +159,8 @@ impl Survey<'_> {
             handling_ms: handling.as_ref().map(|it| millis(it.age)),
             restarts: past.restarts,
             last_error: past.last_error,
-            trouble: finding.map(|it| it.trouble).or(rank.is_troubled.then_some(Trouble::Stuck)),
-            troubled: rank.is_troubled.into(),
+            trouble: finding.map(|it| it.trouble).or(rank.is_unhealthy.then_some(Trouble::Stuck)),
+            troubled: rank.is_unhealthy.into(),
             ..TreeEntry::new(TreeRole::Actor(actor.role), &actor.kind, &actor.name)
         };
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::supervision::{Case, Finding, Trouble, TroubleReport, TroubledKind};
+use tumen_core::supervision::{Case, Finding, ProblemReport, Trouble, UnhealthyKind};
 
 use super::actor_tracker::ActorTracker;
 use super::part::Part;
@@ -21,7 +21,7 @@ pub struct Watchdog {
     actor_tracker: ActorTracker,
     /// The polls that ran at the last check, at most one for each thread.
     polls: Vec<SeenPoll>,
-    last: Arc<TroubleReport>,
+    last: Arc<ProblemReport>,
 }
 
 struct SeenPoll {
@@ -41,18 +41,18 @@ impl Watchdog {
     }
 
     /// Returns the node's current problems, and logs what has changed.
-    pub fn check(&mut self) -> Arc<TroubleReport> {
+    pub fn check(&mut self) -> Arc<ProblemReport> {
         let busy = self.actor_tracker.instances(Instance::is_busy);
         self.follow_polls(&busy);
         let now = self.actor_tracker.0.clock.now();
-        let mut found = self.actor_tracker.0.ledger.lock().troubles(now);
+        let mut found = self.actor_tracker.0.ledger.lock().problems(now);
         found.extend(self.blocking().map(|case| (Trouble::Blocking, case)));
         found.extend(self.stuck(&busy).into_iter().map(|case| (Trouble::Stuck, case)));
         let findings: Vec<_> = found
             .iter()
-            .map(|(trouble, Case { actor, detail, age })| Finding {
+            .map(|(problem, Case { actor, detail, age })| Finding {
                 actor,
-                trouble: *trouble,
+                trouble: *problem,
                 detail,
                 age: *age,
             })
@@ -100,7 +100,7 @@ impl Watchdog {
     }
 }
 
-fn log_changes(before: &TroubleReport, after: &TroubleReport) {
+fn log_changes(before: &ProblemReport, after: &ProblemReport) {
     for kind in &after.kinds {
         let previous = before.kinds.iter().find(|it| it.has_subject_of(kind));
         // Don't log these two problems again, because the actors that they list keep changing.
@@ -112,20 +112,23 @@ fn log_changes(before: &TroubleReport, after: &TroubleReport) {
     }
     for ended in before.kinds.iter().filter(|kind| !after.kinds.iter().any(|it| it.has_subject_of(kind))) {
         let actor = &ended.oldest.actor;
-        tracing::info!(role = %actor.role, kind = actor.kind, trouble = ended.trouble.as_str(), "actors' problem cleared");
+        tracing::info!(role = %actor.role, kind = actor.kind, problem = ended.trouble.as_str(), "actors' problem cleared");
     }
 }
 
-fn log_case(TroubledKind { trouble, actors, .. }: &TroubledKind, Case { actor, detail, age }: &Case) {
+fn log_case(
+    UnhealthyKind { trouble: problem, actors, .. }: &UnhealthyKind,
+    Case { actor, detail, age }: &Case,
+) {
     let for_ms = age.as_millis() as u64;
     // Use a separate call site for each problem. The log is rate-limited by call site, and a flood of one problem must
     // not hide another.
-    match trouble {
+    match problem {
         Trouble::Blocking => tracing::warn!(%actor, detail, for_ms, actors, "actor blocks its thread"),
         Trouble::Stuck => tracing::warn!(%actor, detail, for_ms, actors, "actor is stuck"),
         Trouble::GivenUp | Trouble::LacksKind | Trouble::CrashesNode => {
-            tracing::error!(%actor, detail, actors, "actor {trouble}");
+            tracing::error!(%actor, detail, actors, "actor {problem}");
         }
-        _ => tracing::warn!(%actor, detail, for_ms, actors, "actor {trouble}"),
+        _ => tracing::warn!(%actor, detail, for_ms, actors, "actor {problem}"),
     }
 }

@@ -9,7 +9,7 @@ use futures_util::future::AbortHandle;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tumen_core::call_chain::CallChain;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::Tasks;
@@ -286,5 +286,5 @@ impl Drop for Inbox {
 }
 
 fn owner_ended() -> CallError {
-    refused("this instance of the actor has ended; nothing changed; end the task")
+    runtime_rejection("this instance of the actor has ended; nothing changed; end the task")
 }

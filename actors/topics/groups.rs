@@ -20,6 +20,7 @@ use crate::transport::Deadline;
 
 /// Number of members of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupInfo {
     /// The group's name.
     pub group: Name,

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, BufReader};
-use tumen_core::cluster::deploys::release::Release;
 
 use super::DownReason;
 use super::handshake::Lane;
@@ -28,9 +27,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Waits until this process has a group of the application, and opens the bypass for this node's batches.
 pub(super) async fn open_when_needed(network: Arc<Network>, link: Arc<Link>) {
-    if link.agreement.greeting.info.release() < Release::V0_1_1 {
-        return;
-    }
     network.control().has_user_groups.cancelled().await;
     loop {
         let addresses = link.addresses().await;

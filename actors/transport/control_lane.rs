@@ -157,9 +157,6 @@ impl GatewayState {
         if !link.outbox.handle_confirmed(batch.confirmed) {
             return link.close(DownReason::Broken("it acknowledged more data than was sent".to_owned()));
         }
-        if !link.has_reports {
-            link.has_heartbeat.store(true, Ordering::Relaxed);
-        }
         for message in batch {
             match message {
                 Ok((SYSTEM, body, _)) => self.handle_system(&network, &link, &body),

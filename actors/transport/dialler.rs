@@ -95,16 +95,16 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
     let now = network.now();
     match outcome {
         Ok(Ok(node)) => network.dial_schedule().handle_found(now, &dial.target, &node),
-        Ok(Err(HandshakeError::Refused { refusal: rejection, by_us })) => {
+        Ok(Err(HandshakeError::Rejected { rejection, by_us })) => {
             if rejection == PeerRejection::Itself {
                 network.dial_schedule().handle_found_self(&dial.target);
             } else {
-                let attempt = network.dial_schedule().handle_refused(now, &dial.target);
+                let attempt = network.dial_schedule().handle_rejected(now, &dial.target);
                 let cause = reachability::describe_rejection(&rejection, by_us);
                 log_retry(&network, &dial, attempt, &cause);
                 record_cause(&network, &dial.target, &cause);
             }
-            network.notify(Event::Refused { address: dial.address, refusal: rejection, by_us });
+            network.notify(Event::Rejected { address: dial.address, rejection, by_us });
         }
         Ok(Err(error)) => {
             tracing::debug!(address = dial.address, %error, "handshake failed");
@@ -148,7 +148,7 @@ async fn handshake_with(
     network: &Arc<Network>,
     dial: &Dial,
 ) -> Result<Result<NodeName, HandshakeError>, DialError> {
-    if network.is_cut_off() {
+    if network.is_isolated() {
         return Err(DialError { probe: Probe::Silent, cause: "this node is cut off on purpose".to_owned() });
     }
 
@@ -168,7 +168,7 @@ async fn handshake_with(
 
         tried += 1;
         let wants_other_cookie =
-            matches!(&result, Err(HandshakeError::Refused { refusal: PeerRejection::Cookie, .. }));
+            matches!(&result, Err(HandshakeError::Rejected { rejection: PeerRejection::Cookie, .. }));
         if !wants_other_cookie || tried == cookies.len() {
             return Ok(result);
         }
@@ -213,7 +213,7 @@ async fn handshake(
     if theirs.protocol != greeting.protocol {
         // Each side has read the other's version, and cannot read anything further.
         let rejection = PeerRejection::Protocol { ours: theirs.protocol, theirs: greeting.protocol };
-        return Err(HandshakeError::Refused { refusal: rejection, by_us: false });
+        return Err(HandshakeError::Rejected { rejection, by_us: false });
     }
 
     let proofs = Proofs::new(cookie, &nonce, &theirs.secret);
@@ -222,12 +222,12 @@ async fn handshake(
 
     let (body, proven) = proofs.receive(&mut socket, Role::Acceptor).await?;
     let (peer, current) = match decode_message(&body)? {
-        Verdict::Refused(rejection) => {
-            return Err(HandshakeError::Refused { refusal: rejection, by_us: false });
+        Verdict::Rejected(rejection) => {
+            return Err(HandshakeError::Rejected { rejection, by_us: false });
         }
         // The acceptor accepts any caller, without knowing the cookie itself.
         Verdict::Welcome { .. } if !proven => {
-            return Err(HandshakeError::Refused { refusal: PeerRejection::Cookie, by_us: true });
+            return Err(HandshakeError::Rejected { rejection: PeerRejection::Cookie, by_us: true });
         }
         Verdict::Welcome { greeting, current } => (greeting, current),
     };
@@ -235,12 +235,12 @@ async fn handshake(
     socket.check_peer(&peer.info.id.node)?;
     let judged = match greeting.check_peer(&peer) {
         Ok(()) => network.check_name(&peer.info.id).await,
-        refused => refused,
+        rejected => rejected,
     };
     if let Err(rejection) = judged {
-        proofs.send(&mut socket, Role::Dialler, &Decision::Refused(rejection.clone())).await?;
+        proofs.send(&mut socket, Role::Dialler, &Decision::Rejected(rejection.clone())).await?;
         socket.shut_writing();
-        return Err(HandshakeError::Refused { refusal: rejection, by_us: true });
+        return Err(HandshakeError::Rejected { rejection, by_us: true });
     }
 
     let node = peer.info.id.node.clone();

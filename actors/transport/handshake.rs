@@ -81,7 +81,8 @@ pub(super) enum Verdict {
         /// Connection of the session that the acceptor has with this boot of the dialler, if there is one.
         current: Option<Connection>,
     },
-    Refused(PeerRejection),
+    #[serde(rename = "Refused")]
+    Rejected(PeerRejection),
 }
 
 /// The dialler's decision.
@@ -91,7 +92,8 @@ pub(super) enum Decision {
     Peers,
     /// Both have the same session already, so this connection is not needed.
     AlreadyPeers,
-    Refused(PeerRejection),
+    #[serde(rename = "Refused")]
+    Rejected(PeerRejection),
 }
 
 /// Why a handshake failed.
@@ -107,8 +109,8 @@ pub(super) enum HandshakeError {
     #[error("{0}")]
     Hostile(String),
     /// One of the two nodes rejects the other.
-    #[error("{refusal}")]
-    Refused { refusal: PeerRejection, by_us: bool },
+    #[error("{rejection}")]
+    Rejected { rejection: PeerRejection, by_us: bool },
 }
 
 impl From<io::Error> for HandshakeError {
@@ -306,5 +308,17 @@ pub(super) async fn read_welcome(socket: &mut Socket) -> Result<(), HandshakeErr
     match socket.read_u8().await? {
         WELCOME => Ok(()),
         other => Err(HandshakeError::Hostile(format!("unexpected byte {other} instead of a welcome"))),
+    }
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<Introduction>("handshake::Introduction");
+        crate::pinned::assert_bytes::<Verdict>("handshake::Verdict");
+        crate::pinned::assert_bytes::<Decision>("handshake::Decision");
     }
 }

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::progress::ConnectionProgress;
@@ -80,8 +79,6 @@ pub(super) struct Link {
     pub(super) connections: Mutex<Connections>,
     /// Locked before `connections`.
     pub(super) progress: Mutex<ConnectionProgress>,
-    /// True if the peer sends and reads [`SystemMessage::Written`].
-    pub(super) has_reports: bool,
     /// Set when a heartbeat of the peer arrives, and cleared at each of this node.
     pub(super) has_heartbeat: AtomicBool,
     pass_requests: PassRequests,
@@ -131,7 +128,6 @@ impl Link {
             outbox: OutgoingBatches::new(agreement.connection.id, settings.control_window),
             connections: Mutex::new(Connections::new(agreement.socket.clone())),
             progress: Mutex::new(ConnectionProgress::new(settings.heartbeat_every)),
-            has_reports: agreement.greeting.info.has(Feature::TaggedFields),
             has_heartbeat: AtomicBool::new(true),
             agreement,
             lane: OnceLock::new(),
@@ -185,9 +181,6 @@ impl Link {
     }
 
     pub(super) fn send_heartbeat(&self) {
-        if !self.has_reports {
-            return self.outbox.heartbeat();
-        }
         let report = self.connections.lock().report();
         // Packed numbers keep an idle session cheap.
         let _ = self.outbox.push(SYSTEM, &codec::pack(&SystemMessage::Written(report)));
@@ -238,5 +231,15 @@ impl Link {
         if let Some(lane) = self.lane.get() {
             lane.close();
         }
+    }
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<SystemMessage>("transport_link::SystemMessage");
     }
 }

@@ -34,11 +34,11 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
     let unidentified = Arc::new(Semaphore::new(network.settings.unidentified_max));
     // Rejected callers may stay connected for a moment, to read the reason. Their number has the same limit.
     let rejected = Arc::new(Semaphore::new(network.settings.unidentified_max));
-    let refused_connections = Arc::new(RefusedConnections::new());
+    let refused_connections = Arc::new(RejectedConnections::new());
 
     loop {
         let (stream, address) = match listener.accept().await {
-            Ok(_) if network.is_cut_off() => continue,
+            Ok(_) if network.is_isolated() => continue,
             // A port for both families reports an IPv4 caller as `::ffff:…`.
             Ok((stream, address)) => (stream, SocketAddr::new(address.ip().to_canonical(), address.port())),
             Err(error) => {
@@ -63,9 +63,9 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
 
                 let error = match result {
                     Ok(Ok(())) => return,
-                    Ok(Err(HandshakeError::Refused { refusal: rejection, by_us })) => {
+                    Ok(Err(HandshakeError::Rejected { rejection, by_us })) => {
                         if by_us {
-                            network.counts.refused.fetch_add(1, Ordering::Relaxed);
+                            network.counts.rejected.fetch_add(1, Ordering::Relaxed);
                         }
                         if by_us && rejection == PeerRejection::Cookie {
                             refused_connections.log_wrong_cookie(address.ip());
@@ -75,7 +75,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                             refused_connections.log(address.ip(), &format!("{who}, {rejection}"));
                         }
                         if refused_connections.may_notify() {
-                            network.notify(Event::Refused { address: caller, refusal: rejection, by_us });
+                            network.notify(Event::Rejected { address: caller, rejection, by_us });
                         }
                         return;
                     }
@@ -89,7 +89,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                 refused_connections.log(address.ip(), &error);
             })),
             Err(_) => {
-                network.counts.refused.fetch_add(1, Ordering::Relaxed);
+                network.counts.rejected.fetch_add(1, Ordering::Relaxed);
                 refused_connections.log(address.ip(), "too many connections wait for identification");
                 if let Ok(permit) = Arc::clone(&rejected).try_acquire_owned() {
                     drop(task::spawn(reject(network, stream, PeerRejection::Busy, permit)));
@@ -112,7 +112,7 @@ async fn reject(
         let opening = Opening { protocol, lane: Lane::Control, pass: 0, secret: random_secret() };
         opening.write(&mut socket).await?;
         let proofs = Proofs::new(&network.cookies.accepted()[0], &[0; 32], &opening.secret);
-        proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(rejection)).await?;
+        proofs.send(&mut socket, Role::Acceptor, &Verdict::Rejected(rejection)).await?;
         socket.linger().await;
         Ok::<(), HandshakeError>(())
     };
@@ -169,7 +169,7 @@ async fn accept_peer(
     if theirs.protocol != greeting.protocol {
         let rejection = PeerRejection::Protocol { ours: greeting.protocol, theirs: theirs.protocol };
         socket.linger().await;
-        return Err(HandshakeError::Refused { refusal: rejection, by_us: true });
+        return Err(HandshakeError::Rejected { rejection, by_us: true });
     }
 
     let statement = AuthenticatedMessage::read(&mut socket).await?;
@@ -177,7 +177,7 @@ async fn accept_peer(
     let proofs = |cookie| Proofs::new(cookie, &theirs.secret, &nonce);
     // During a change of cookies the caller may prove any of them.
     let Some(cookie) = cookies.iter().find(|cookie| proofs(cookie).verify(Role::Dialler, &statement)) else {
-        return refuse(&proofs(&cookies[0]), socket, PeerRejection::Cookie).await;
+        return send_rejection(&proofs(&cookies[0]), socket, PeerRejection::Cookie).await;
     };
     let proofs = proofs(cookie);
 
@@ -186,10 +186,10 @@ async fn accept_peer(
     let judged = match greeting.check_peer(&peer) {
         Ok(()) if network.stopping.is_cancelled() => Err(PeerRejection::Stopping),
         Ok(()) => network.check_name(&peer.info.id).await,
-        refused => refused,
+        rejected => rejected,
     };
     if let Err(rejection) = judged {
-        return refuse(&proofs, socket, rejection).await;
+        return send_rejection(&proofs, socket, rejection).await;
     }
 
     let current = match network.holder(&peer.info.id) {
@@ -206,7 +206,7 @@ async fn accept_peer(
 
     match decode_message(&body)? {
         Decision::AlreadyPeers => Ok(()),
-        Decision::Refused(rejection) => Err(HandshakeError::Refused { refusal: rejection, by_us: false }),
+        Decision::Rejected(rejection) => Err(HandshakeError::Rejected { rejection, by_us: false }),
         Decision::Peers => {
             let connection = Connection { dialler: peer.info.id.node.clone(), id: number };
             let key = proofs.session_key();
@@ -222,20 +222,24 @@ async fn accept_peer(
     }
 }
 
-async fn refuse(proofs: &Proofs, mut socket: Socket, rejection: PeerRejection) -> Result<(), HandshakeError> {
-    proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(rejection.clone())).await?;
+async fn send_rejection(
+    proofs: &Proofs,
+    mut socket: Socket,
+    rejection: PeerRejection,
+) -> Result<(), HandshakeError> {
+    proofs.send(&mut socket, Role::Acceptor, &Verdict::Rejected(rejection.clone())).await?;
     socket.linger().await;
-    Err(HandshakeError::Refused { refusal: rejection, by_us: true })
+    Err(HandshakeError::Rejected { rejection, by_us: true })
 }
 
 /// Limits the log lines and the events about rejected callers.
-struct RefusedConnections {
+struct RejectedConnections {
     limit: LogLimit,
     wrong_cookies: LogLimit,
     recent_events: Mutex<Option<(Instant, u32)>>,
 }
 
-impl RefusedConnections {
+impl RejectedConnections {
     fn new() -> Self {
         let limit = || LogLimit::new(LOG_EVERY);
         Self { limit: limit(), wrong_cookies: limit(), recent_events: Mutex::new(None) }

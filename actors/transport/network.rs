@@ -14,7 +14,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::transport::dial_schedule::DialSchedule;
 use tumen_core::cluster::transport::replacements::Replacements;
@@ -164,7 +163,7 @@ struct Links {
     last: SortedMap<NodeName, Arc<Link>>,
     last_number: u64,
     /// True while no session may begin.
-    is_cut_off: bool,
+    is_isolated: bool,
 }
 
 /// Passes that were issued and not used yet.
@@ -184,7 +183,7 @@ struct IssuedPass {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) hostile: AtomicU64,
-    pub(super) refused: AtomicU64,
+    pub(super) rejected: AtomicU64,
     unhandled: AtomicU64,
     overloaded: AtomicU64,
 }
@@ -241,8 +240,8 @@ impl Network {
 
     // Sessions.
 
-    pub(super) fn is_cut_off(&self) -> bool {
-        self.links().is_cut_off
+    pub(super) fn is_isolated(&self) -> bool {
+        self.links().is_isolated
     }
 
     pub(super) fn holder(&self, peer: &NodeBoot) -> Holder {
@@ -274,7 +273,7 @@ impl Network {
             }
         }
         if links.by_connection.contains_key(&connection.id)
-            || links.is_cut_off
+            || links.is_isolated
             || self.stopping.is_cancelled()
         {
             return None;
@@ -426,9 +425,7 @@ impl Network {
         let requests_max = self.settings.requests_max;
         let window = self.settings.data_window;
         let lane = DataLane::new(link.session.clone(), socket, requests_max, window);
-        if link.agreement.greeting.info.has(Feature::RequestTimes) {
-            lane.send_times();
-        }
+        lane.send_times();
         // A second data lane would need a second pass, which is never issued.
         drop(link.lane.set(Arc::new(lane)));
     }

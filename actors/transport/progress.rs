@@ -31,7 +31,6 @@ const UNPROVEN_AFTER: Duration = Duration::from_secs(16);
 /// Requests a report when a lane is silent, and limits the silence that no report explains.
 pub(super) struct LaneSilence {
     control: SilenceDetector,
-    data: SilenceDetector,
     idle: SilenceDetector,
     data_read: u64,
 }
@@ -40,7 +39,6 @@ impl LaneSilence {
     pub(super) fn new(heartbeat_every: Duration) -> Self {
         Self {
             control: SilenceDetector::new(UNPROVEN_AFTER, heartbeat_every),
-            data: SilenceDetector::new(UNPROVEN_AFTER, heartbeat_every),
             idle: SilenceDetector::new(IDLE_AFTER, heartbeat_every),
             data_read: 0,
         }
@@ -48,7 +46,7 @@ impl LaneSilence {
 
     /// Returns true if a lane has been silent for too long.
     pub(super) fn handle_heartbeat(&mut self, network: &Arc<Network>, link: &Arc<Link>) -> bool {
-        self.set_limits(network, link);
+        self.set_limit(network);
 
         let has_heartbeat = link.has_heartbeat.swap(false, Ordering::Relaxed);
         if has_heartbeat {
@@ -57,25 +55,19 @@ impl LaneSilence {
         let data_read = link.lane.get().map_or(0, |lane| lane.bytes_read());
         if data_read != self.data_read {
             self.data_read = data_read;
-            self.data.handle_received();
             self.idle.handle_received();
         }
 
-        // A peer that doesn't support reports responds with an error, which still shows that the data lane works.
-        if self.idle.handle_heartbeat() || (link.has_reports && !has_heartbeat) {
+        if self.idle.handle_heartbeat() || !has_heartbeat {
             request_report(network, link, None);
         }
-        self.control.handle_heartbeat() || (!link.has_reports && self.data.handle_heartbeat())
+        self.control.handle_heartbeat()
     }
 
-    /// The limits follow the lease, which can change during a session.
-    fn set_limits(&mut self, network: &Network, link: &Link) {
-        let silent_after = network.silent_after();
-        let unproven_after = UNPROVEN_AFTER.max(IDLE_AFTER + stall_limit(silent_after));
-        // A peer without reports must reconnect within its grace.
-        let control_limit = if link.has_reports { unproven_after } else { silent_after };
-        self.control.set_limit(control_limit, network.settings.heartbeat_every);
-        self.data.set_limit(unproven_after, network.settings.heartbeat_every);
+    /// The limit follows the lease, which can change during a session.
+    fn set_limit(&mut self, network: &Network) {
+        let unproven_after = UNPROVEN_AFTER.max(IDLE_AFTER + stall_limit(network.silent_after()));
+        self.control.set_limit(unproven_after, network.settings.heartbeat_every);
     }
 }
 

@@ -105,7 +105,9 @@ impl Relay {
                 Event::SessionDown { peer, reason, .. } => {
                     logic.handle_direct_down(now, &peer.node, *reason == DownReason::Silence)
                 }
-                Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => Vec::new(),
+                Event::ControlStalled { .. } | Event::Rejected { .. } | Event::DialFailed { .. } => {
+                    Vec::new()
+                }
             });
             subscriber(event);
         })

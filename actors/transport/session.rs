@@ -42,11 +42,11 @@ pub enum Event {
         peer: NodeBoot,
     },
     /// Two nodes exchanged greetings, and do not become peers.
-    Refused {
+    Rejected {
         /// The address that was dialled, or the caller's address.
         address: String,
         /// The reason for the rejection.
-        refusal: PeerRejection,
+        rejection: PeerRejection,
         /// True if this node rejected the other node, and false if it was rejected.
         by_us: bool,
     },
@@ -120,7 +120,7 @@ pub struct Counts {
     /// Connections that were closed because of invalid data, or because no data came.
     pub hostile: u64,
     /// Connections that were rejected with a reason.
-    pub refused: u64,
+    pub rejected: u64,
     /// Control-lane messages without a handler on this node.
     pub unhandled: u64,
     /// Messages and requests that were not sent because the limit of pending data was reached.

@@ -56,9 +56,9 @@ impl Socket {
         {
             Ok(stream) => Ok(plain.with_tls(stream.into())),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error),
-            Err(_) => {
-                Err(tls::refusal("it closed the connection during the TLS handshake, it may run without TLS"))
-            }
+            Err(_) => Err(tls::rejection(
+                "it closed the connection during the TLS handshake, it may run without TLS",
+            )),
         }
     }
 
@@ -78,7 +78,7 @@ impl Socket {
             }
         } else if tls.mode == TlsMode::Require {
             plain.send(&TLS_REQUIRED).await?;
-            tls::refusal("it connects without TLS, which this node requires")
+            tls::rejection("it connects without TLS, which this node requires")
         } else {
             return Ok(plain);
         };
@@ -112,7 +112,7 @@ impl Socket {
         let Some(stream) = self.encrypted() else { return Ok(()) };
         let leaf = TlsStream::get_ref(&stream).1.peer_certificates().and_then(<[_]>::first);
         let checked = leaf.map_or(Err(tls::NameError::Missing), |leaf| tls::check_name(leaf, node));
-        checked.map_err(|err| tls::refusal(format!("its certificate {err}")))
+        checked.map_err(|err| tls::rejection(format!("its certificate {err}")))
     }
 
     /// Reads without waiting. A read that doesn't fill the buffer has drained the socket, so it clears the readiness,

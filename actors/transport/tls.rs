@@ -256,7 +256,7 @@ pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> R
 #[error("{0}")]
 struct TlsRejection(String);
 
-pub(super) fn refusal(reason: impl Into<String>) -> io::Error {
+pub(super) fn rejection(reason: impl Into<String>) -> io::Error {
     io::Error::other(TlsRejection(reason.into()))
 }
 

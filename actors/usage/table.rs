@@ -54,9 +54,9 @@ pub struct Tally {
     /// The time from the arrival of these messages to their handlers.
     pub waited: Duration,
     /// Number of messages that were shed, or expired before their turn.
-    pub refused: u64,
+    pub rejected: u64,
     /// Number of those that were shed because the node is saturated.
-    pub refused_by_node: u64,
+    pub rejected_by_node: u64,
 }
 
 /// The figures of the last 5 to 10 s.
@@ -145,10 +145,10 @@ impl<'a> UsageKey<'a> {
 impl UsageRow<Tally> {
     /// Returns the rates, if the sums cover this time.
     pub(super) fn over(self, span: Duration) -> UsageRow<Rates> {
-        let Tally { messages, busy, waits, waited, refused, .. } = self.figures;
+        let Tally { messages, busy, waits, waited, rejected, .. } = self.figures;
         let figures = Rates {
             per_second: messages as f64 / span.as_secs_f64(),
-            refused_per_second: refused as f64 / span.as_secs_f64(),
+            refused_per_second: rejected as f64 / span.as_secs_f64(),
             busy: busy.div_duration_f64(span),
             wait: (waits > 0).then(|| waited.div_f64(waits as f64)),
         };
@@ -161,15 +161,15 @@ impl UsageRow<Tally> {
 
     /// The id breaks ties, so that the order of the map decides nothing.
     const fn ranks(&self, id: u64) -> [(u64, u64); 3] {
-        let Tally { messages, busy, refused, .. } = self.figures;
-        [(messages, id), (refused, id), (busy.as_nanos() as u64, id)]
+        let Tally { messages, busy, rejected, .. } = self.figures;
+        [(messages, id), (rejected, id), (busy.as_nanos() as u64, id)]
     }
 }
 
 impl Tally {
     /// Returns `number` as a share of the row's handled and shed messages.
     pub(super) fn share_of(&self, number: u64) -> f64 {
-        number as f64 / (self.messages + self.refused).max(1) as f64
+        number as f64 / (self.messages + self.rejected).max(1) as f64
     }
 }
 
@@ -179,7 +179,7 @@ impl AddAssign for Tally {
         self.busy += other.busy;
         self.waits += other.waits;
         self.waited += other.waited;
-        self.refused += other.refused;
-        self.refused_by_node += other.refused_by_node;
+        self.rejected += other.rejected;
+        self.rejected_by_node += other.rejected_by_node;
     }
 }

@@ -6,8 +6,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::system::OPEN_FILES_WANTED;
 
-const LOG_TARGET: &str = "tumen_actors::platform::open_files";
-
 /// Raises the soft limit, as far as the hard limit allows. It is often 1,024 on Linux, and 256 on macOS.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -15,7 +13,7 @@ pub fn raise_limit() {
     if current.is_some_and(|current| current < wanted)
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
     {
-        tracing::debug!(target: LOG_TARGET, %error, current, wanted, "limit of open files not raised");
+        tracing::debug!(%error, current, wanted, "limit of open files not raised");
     }
 }
 

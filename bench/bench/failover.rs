@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tumen::__cli::shapes::ClusterLease;
 use tumen::config::Value;
-use tumen::http::shapes::ClusterLease;
 use tumen_core::cluster::placement::snapshot::Mode;
 
 use super::measuring::print_step;

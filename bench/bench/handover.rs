@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tumen::http::shapes::{Moves, Ready};
+use tumen::__cli::shapes::{Moves, Ready};
 
 use self::control::TopicLatency;
 use self::writers::{WriteGaps, Writers, fill};

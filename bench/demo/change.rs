@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::Serialize;
-use tumen::http::shapes::{Cluster, Partition, Partitions};
+use tumen::__cli::shapes::{Cluster, Partition, Partitions};
 use tumen_core::NodeName;
 use tumen_core::assignment::{Candidate, Certificate, Layout, Problem, certify};
 use tumen_core::cluster::membership::member::Zone;
@@ -125,7 +125,7 @@ fn node_name(name: &str) -> Result<NodeName, ClusterError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tumen::http::shapes::Node;
+    use tumen::__cli::shapes::Node;
 
     fn observed(version: u64, nodes: &[(&str, &str)], rows: &[&[&str]]) -> ObservedCluster {
         let node = |(name, state): &(&str, &str)| Node {

@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use tumen::http::shapes::ErrorBody;
-use tumen::http::{console_file, is_foreign};
+use tumen::__cli::shapes::ErrorBody;
+use tumen::__cli::{console_file, is_foreign};
 
 use super::playground::{Action, Playground};
 

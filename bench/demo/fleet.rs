@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::RngExt;
+use tumen::__cli::shapes::{Cluster, Ready};
 use tumen::config::SETTINGS;
-use tumen::http::shapes::{Cluster, Ready};
 
 use super::DemoError;
 use super::cluster_error::ClusterError;

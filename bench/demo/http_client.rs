@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use tumen::http::shapes::ErrorBody;
+use tumen::__cli::shapes::ErrorBody;
 use ureq::Agent;
 
 use super::bank::TOO_LITTLE;
@@ -160,7 +160,7 @@ impl HttpClient {
 /// Reads the whole response, so that the connection can be reused.
 fn read_outcome(
     mut response: ureq::http::Response<ureq::Body>,
-    is_expected: impl Fn(&tumen::http::shapes::Error) -> bool,
+    is_expected: impl Fn(&tumen::__cli::shapes::Error) -> bool,
 ) -> RequestOutcome {
     let status = response.status();
     let body = match response.body_mut().read_to_vec() {

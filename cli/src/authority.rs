@@ -1,7 +1,6 @@
 //! A certificate authority in a directory: `ca.crt` and `ca.key`, and `NAME.crt` and `NAME.key` for each node.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -9,7 +8,7 @@ use data_encoding::HEXLOWER;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use sha2::{Digest, Sha256};
-use tumen::text::{self, TextError};
+use tumen::__cli::text::{self, TextError};
 use tumen_actors::transport::tls::{Credentials, CredentialsError, Expiry, TlsFiles, node_uri};
 use tumen_actors::{durable, private_files};
 use tumen_core::NodeName;
@@ -125,13 +124,7 @@ fn check_absent(files: &TlsFiles, advice: &'static str) -> Result<(), AuthorityE
 }
 
 fn write(path: &Path, pem: &str) -> Result<(), AuthorityError> {
-    let write_durably = || {
-        let mut file = private_files::create(path)?;
-        file.write_all(pem.as_bytes())?;
-        file.sync_all()?;
-        durable::sync_name(path)
-    };
-    write_durably().map_err(write_error(path))
+    private_files::write(path, pem.as_bytes()).map_err(write_error(path))
 }
 
 fn write_error(path: &Path) -> impl Fn(std::io::Error) -> AuthorityError {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tumen::http::shapes::SetAside;
+use tumen::__cli::shapes::SetAside;
 
 use crate::commands::Manifest;
 

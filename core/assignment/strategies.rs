@@ -35,7 +35,7 @@ mod tests {
         for name in NAMES {
             assert_eq!(by_name(name).unwrap().name(), name);
         }
-        let refused = by_name("magic").err().unwrap().to_string();
-        assert!(NAMES.iter().all(|name| refused.contains(name)), "{refused}");
+        let rejected = by_name("magic").err().unwrap().to_string();
+        assert!(NAMES.iter().all(|name| rejected.contains(name)), "{rejected}");
     }
 }

@@ -19,7 +19,7 @@ mod watch;
 use serde::{Deserialize, Serialize};
 
 pub use self::consent::needs_consent;
-pub use self::copy_status::{CopyStatus, CopyTrouble};
+pub use self::copy_status::{CopyProblem, CopyStatus};
 pub use self::descent::{Descent, Histories, Kinship};
 pub use self::permit::Permit;
 pub use self::proof::Sharing;

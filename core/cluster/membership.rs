@@ -22,6 +22,7 @@ pub mod loopback;
 pub mod member;
 pub mod node_facts;
 pub mod seed_rejections;
+mod services;
 pub mod sides;
 pub(crate) mod silent_members;
 pub mod start_marks;

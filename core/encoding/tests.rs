@@ -474,7 +474,7 @@ struct Wrapper {
 #[test]
 fn each_reader_accepts_what_the_writer_writes_at_any_depth() {
     let mut written = 0;
-    let mut refused = 0;
+    let mut rejected = 0;
     for seed in 0..400 {
         let mut rng = SmallRng::seed_from_u64(seed);
         // Few kinds in one value, so that each of them also reaches the limit alone.
@@ -493,7 +493,7 @@ fn each_reader_accepts_what_the_writer_writes_at_any_depth() {
             _ => Level::Struct(Wrapper { inner }.into()),
         });
         let Ok(bytes) = encode(&value) else {
-            refused += 1;
+            rejected += 1;
             continue;
         };
         written += 1;
@@ -505,5 +505,5 @@ fn each_reader_accepts_what_the_writer_writes_at_any_depth() {
         );
         assert!(read::parse(&bytes).is_ok_and(|tree| tree.encode() == bytes), "seed {seed}: as a tree");
     }
-    assert!(written > 200 && refused > 50, "{written} written, {refused} refused");
+    assert!(written > 200 && rejected > 50, "{written} written, {rejected} refused");
 }

@@ -38,7 +38,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::changes::{KeptData, Rewrites, UnknownParts};
 pub use self::duplicates::resolve_duplicates;
-pub use self::moves::{Container, Place, PlaceOutcome, keep_unknown_in};
+pub use self::moves::{Container, SeparateOutcome, SeparateValue, keep_unknown_in};
 pub use self::sampling::may_have_unknown;
 use super::read::parse;
 use super::tree::Value;
@@ -68,8 +68,9 @@ pub fn has_unknown(stored: &[u8], known: &[u8], rewrite: Rewrite) -> bool {
 /// # Errors
 /// The data can't be kept with certainty, because the change is ambiguous. Or `stored` is no value of the type.
 pub fn keep_unknown(stored: &[u8], changed: Vec<u8>, rewrite: Rewrite) -> Result<Vec<u8>, Error> {
-    let outcome = PlaceOutcome::Written(&changed);
-    let place = Place { container: Container::State, rewrite, stored: Some(stored), was_read: true, outcome };
+    let outcome = SeparateOutcome::Written(&changed);
+    let place =
+        SeparateValue { container: Container::State, rewrite, stored: Some(stored), was_read: true, outcome };
     Ok(keep_unknown_in(&[place])?.pop().flatten().unwrap_or(changed))
 }
 

@@ -23,7 +23,7 @@ use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
 
 // A record begins with its format, so these bytes must differ from every format of a record.
 const ITEMS: u8 = b'i';
-const LETTER: u8 = b'm';
+const SENT_MESSAGE: u8 = b'm';
 const GAP: u8 = b'g';
 
 /// Encodes the note that some rows cannot be read. It is no [`ExportPart`], so a reader that expects no gaps fails.
@@ -89,7 +89,7 @@ pub enum ExportPart<'a> {
         change: &'a [u8],
     },
     /// A message from a [consistent snapshot](super::messages::requests::MessageSnapshotStep).
-    Letter {
+    SentMessage {
         /// Id of the entity whose partition stores it.
         id: &'a str,
         /// The change that puts the message. Applying it twice has the same effect.
@@ -116,7 +116,7 @@ impl<'a> ExportPart<'a> {
         let message = DurableMessage::decode(bytes)?;
         // Delayed messages stay with their sender, whose limit counts them.
         let is_at_sender = matches!(location, MessageLocation::Delayed(_)) && !message.from.is_empty();
-        let mut part = vec![LETTER];
+        let mut part = vec![SENT_MESSAGE];
         put_sized(&mut part, if is_at_sender { message.from } else { message.to }.as_bytes());
         collections::put_items(
             &mut part,
@@ -128,7 +128,7 @@ impl<'a> ExportPart<'a> {
 
     /// Reads a part, but not the items themselves. `None`: it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
-        if let Some(mut change) = bytes.strip_prefix(&[LETTER]) {
+        if let Some(mut change) = bytes.strip_prefix(&[SENT_MESSAGE]) {
             let id = std::str::from_utf8(take_sized(&mut change)?).ok()?;
             let mut is_valid = true;
             collections::decode_items(change, |collection, row| {
@@ -139,7 +139,7 @@ impl<'a> ExportPart<'a> {
             if !is_valid {
                 return None;
             }
-            return split_id(id).map(|_| Self::Letter { id, change });
+            return split_id(id).map(|_| Self::SentMessage { id, change });
         }
         let Some(mut change) = bytes.strip_prefix(&[ITEMS]) else {
             return EntityRecord::decode(bytes).map(Self::Record);
@@ -149,7 +149,7 @@ impl<'a> ExportPart<'a> {
         split_id(id).map(|_| Self::Items { id, mark, change })
     }
 
-    /// The messages in the `change` of [`Self::Letter`], with their locations.
+    /// The messages in the `change` of [`Self::SentMessage`], with their locations.
     pub fn messages_in(change: &[u8]) -> Vec<(MessageLocation, Number, Bytes)> {
         let mut messages = Vec::new();
         collections::decode_items(change, |collection, row| {
@@ -165,7 +165,7 @@ impl<'a> ExportPart<'a> {
     pub fn id(&self) -> &str {
         match self {
             Self::Record(record) => record.id(),
-            Self::Items { id, .. } | Self::Letter { id, .. } => id,
+            Self::Items { id, .. } | Self::SentMessage { id, .. } => id,
         }
     }
 }

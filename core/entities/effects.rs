@@ -12,6 +12,7 @@
 mod cancellation;
 mod fairness;
 mod ledger;
+mod progress;
 mod requests;
 
 use std::time::Duration;
@@ -19,10 +20,10 @@ use std::time::Duration;
 pub use self::cancellation::Cancellation;
 pub use self::fairness::{Rank, Tenants};
 pub use self::ledger::{Effect, Ledger};
+pub use self::progress::{EffectProgress, History};
 pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
 pub use super::messages::EFFECT_PREFIX as PREFIX;
 use crate::backoff::Backoff;
-pub use crate::compat::effect_progress::{EffectProgress, History};
 
 /// Returns the receiver of an effect that the entity with this key starts.
 pub fn receiver(name: &str, id: u128, key: &str) -> String {

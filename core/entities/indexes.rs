@@ -77,7 +77,7 @@ impl IndexInfo {
         collection_of(self.fingerprint)
     }
 
-    /// Its fingerprint without the version of the states. A node without `Feature::IndexSamples` names an index by it.
+    /// Its fingerprint without the version of the states.
     pub const fn unversioned(&self) -> u64 {
         self.fingerprint.wrapping_sub(self.state_version as u64)
     }

@@ -239,13 +239,13 @@ fn credit_rejections(reports: &mut [(NodeBoot, LoadReport)]) {
     for work in reports.iter_mut().flat_map(|(_, report)| &mut report.actors) {
         let actor = (work.subject.clone(), work.kind.clone());
         if work.handled <= 0.0 {
-            at_senders.entry(actor).or_default().push(&mut work.refused);
+            at_senders.entry(actor).or_default().push(&mut work.rejected);
         } else if work.subject != MovableUnit::Others {
-            receivers.push((actor, &mut work.refused));
+            receivers.push((actor, &mut work.rejected));
         }
     }
-    for (actor, refused) in receivers {
-        *refused += at_senders.remove(&actor).into_iter().flatten().map(std::mem::take).sum::<f64>();
+    for (actor, rejected) in receivers {
+        *rejected += at_senders.remove(&actor).into_iter().flatten().map(std::mem::take).sum::<f64>();
     }
 }
 
@@ -266,13 +266,13 @@ impl NodeLoad {
             load.age = 0;
             load.cost += share * cost;
             if work.reported.is_none() {
-                let calls = (work.handled + work.refused) * SURVEY_EVERY.as_secs_f64();
+                let calls = (work.handled + work.rejected) * SURVEY_EVERY.as_secs_f64();
                 load.variance += share * cost * cost / calls.max(1.0);
             }
-            load.has_long_handlers |= work.busy > LONG_HANDLER * work.handled && work.refused <= 0.0;
+            load.has_long_handlers |= work.busy > LONG_HANDLER * work.handled && work.rejected <= 0.0;
             load.is_saturated |= work.reported.unwrap_or(work.busy) >= SATURATED_FROM;
-            load.has_backlog |= work.waiting >= 1.0 || work.refused > 0.0;
-            load.calls += work.handled + work.refused;
+            load.has_backlog |= work.waiting >= 1.0 || work.rejected > 0.0;
+            load.calls += work.handled + work.rejected;
         }
     }
 

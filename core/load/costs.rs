@@ -14,7 +14,7 @@ const FULL_FROM: f64 = 0.7;
 /// A node also counts as saturated from this ratio of the time that calls spend on it to the time that they need.
 const DELAYED_FROM: f64 = 1.5;
 /// Share of rejected calls from which a node counts as saturated.
-const REFUSING_FROM: f64 = 0.01;
+const SHEDDING_FROM: f64 = 0.01;
 /// Times within this factor of the kind's differ by chance. Those beyond twice the factor count as measured.
 const ALIKE_WITHIN: f64 = 1.5;
 
@@ -40,7 +40,7 @@ struct Delays {
     /// Time that their handlers would take on any node.
     needed: f64,
     handled: f64,
-    refused: f64,
+    rejected: f64,
 }
 
 type ByKind<'a, T> = SortedMap<&'a str, T>;
@@ -78,7 +78,7 @@ fn of_node(report: &LoadReport, typical: &ByKind<'_, Typical>, quickest: &ByKind
             cost_max *= (seconds / own_seconds).max(1.0);
         }
 
-        let cost = (needed + work.refused * seconds).min(cost_max);
+        let cost = (needed + work.rejected * seconds).min(cost_max);
         actors.push(work.reported.unwrap_or(cost));
 
         // The busiest actor may only wait for a slow service. The others show whether the node is at fault.
@@ -98,11 +98,11 @@ impl Delays {
         self.spent += work.busy + work.waiting;
         self.needed += needed;
         self.handled += work.handled;
-        self.refused += work.refused;
+        self.rejected += work.rejected;
     }
 
     fn show_shortage(&self) -> bool {
-        self.spent > DELAYED_FROM * self.needed || self.refused > REFUSING_FROM * self.handled
+        self.spent > DELAYED_FROM * self.needed || self.rejected > SHEDDING_FROM * self.handled
     }
 }
 
@@ -155,8 +155,8 @@ fn quickest_times<'a>(nodes: &[ByKind<'a, Typical>]) -> ByKind<'a, f64> {
 mod tests {
     use super::*;
 
-    fn work(handled: f64, refused: f64, seconds: f64) -> Work {
-        Work { handled, refused, busy: handled * seconds, ..Work::default() }
+    fn work(handled: f64, rejected: f64, seconds: f64) -> Work {
+        Work { handled, rejected, busy: handled * seconds, ..Work::default() }
     }
 
     /// Returns the costs on a node with this actor and three light ones. The handlers of another node take 20 ms.

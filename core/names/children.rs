@@ -15,6 +15,7 @@
 //! [`shards`] are numbered children that share one record, and a [`tree`] consists of children that are parents of other children.
 //! [`jobs`] are functions that run as children. The [`instance_log`] adds each exit to their history, which consists of [`job_run`]s.
 
+pub(crate) mod arguments;
 pub mod commands;
 pub mod declaration;
 pub mod ending;

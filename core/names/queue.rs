@@ -53,7 +53,7 @@ pub struct QueuedMessage<T> {
     pub out_of_order: bool,
     /// True for an accepted cast that was returned by an instance which carries out no later message before it. It waits even
     /// beyond the limit, and a later call with an unknown outcome has not overtaken it.
-    pub keeps_place: bool,
+    pub keeps_slot: bool,
 }
 
 /// Reason why a message does not wait. It was not carried out.
@@ -197,7 +197,7 @@ impl<T> MessageQueue<T> {
         let SendPermit { number, instance } = permit;
         self.record_completion();
         let sent_to_next = instance < self.instance && number < self.sent_to_instance;
-        let is_behind = !message.keeps_place && number < self.last_executed;
+        let is_behind = !message.keeps_slot && number < self.last_executed;
         if !message.out_of_order && (is_behind || sent_to_next) {
             return Err((message, EnqueueError::Overtaken));
         }
@@ -219,7 +219,7 @@ impl<T> MessageQueue<T> {
         }
         let is_full =
             self.waiting.len() >= WAITING_MAX || self.bytes.saturating_add(message.bytes) > WAITING_BYTES_MAX;
-        if is_full && !message.keeps_place {
+        if is_full && !message.keeps_slot {
             return Err((message, EnqueueError::Full));
         }
         self.bytes += message.bytes;
@@ -267,10 +267,10 @@ impl<T> MessageQueue<T> {
             self.rejected_by = None;
         }
 
-        let Some(QueuedMessage { item, out_of_order, keeps_place, .. }) = self.remove(number) else {
+        let Some(QueuedMessage { item, out_of_order, keeps_slot, .. }) = self.remove(number) else {
             return NextAction::Wait;
         };
-        if !out_of_order && !keeps_place && number < self.last_executed {
+        if !out_of_order && !keeps_slot && number < self.last_executed {
             return NextAction::Overtaken(item);
         }
         NextAction::Send(self.send_now(number, instance), item)

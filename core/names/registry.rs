@@ -9,6 +9,7 @@
 //!
 //! [`conflict`] picks the winner if two sides of a split cluster have registered the same name.
 
+mod blameless;
 pub mod claim;
 pub mod conflict;
 pub mod directory;

@@ -78,7 +78,7 @@ struct Period {
 impl Begun {
     /// Returns whether a call with this timeout is shed. Shedding begins when a handler has waited for most of that
     /// timeout, and the call would time out.
-    pub fn refuses(&mut self, now: MonotonicTime, within: Duration) -> bool {
+    pub fn rejects(&mut self, now: MonotonicTime, within: Duration) -> bool {
         if self.longest_wait(now) <= within / 2 {
             return false;
         }

@@ -104,7 +104,7 @@ pub struct Totals {
     /// Time for which their requests have waited.
     pub waited: Duration,
     /// Number of calls that it has shed.
-    pub refused: u64,
+    pub rejected: u64,
     /// The integral of its utilisation: a second in which half of the permits are held adds half a second.
     pub busy: Duration,
 }
@@ -253,7 +253,7 @@ impl<T> Limit<T> {
 
     /// Counts a call that has got no permit in time.
     pub const fn count_rejection(&mut self) {
-        self.totals.refused += 1;
+        self.totals.rejected += 1;
     }
 
     /// Returns a low estimate of the wait of the request that was queued last. It counts the tenant's own handlers, and one turn

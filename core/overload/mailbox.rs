@@ -71,7 +71,7 @@ struct Method {
     overdue: Duration,
     behind_until: MonotonicTime,
     /// True if a call was shed since the method's last handler finished.
-    has_refused: bool,
+    has_rejected: bool,
 }
 
 impl Admission {
@@ -98,7 +98,7 @@ impl Admission {
         self.casts.take_if(|casts| now >= casts.forgotten_at);
 
         if self.method(call.method).is_behind(now, call) && self.would_be_late(now, call) && sheds() {
-            self.method(call.method).has_refused = true;
+            self.method(call.method).has_rejected = true;
             return false;
         }
 
@@ -133,7 +133,7 @@ impl Admission {
         let is_too_late = now.since(call.arrived_at) > method.durations.longest_wait(call.within());
         let must_yield = delays_begun_work && call.is_overdue(now);
         if method.is_behind(now, call) && (is_too_late || must_yield) && sheds() {
-            method.has_refused = true;
+            method.has_rejected = true;
             return false;
         }
 
@@ -141,25 +141,25 @@ impl Admission {
         true
     }
 
-    /// The turn that began at `begun_at` is over. `is_refused` is true if a later queue has shed the call.
+    /// The turn that began at `begun_at` is over. `is_rejected` is true if a later queue has shed the call.
     pub fn handle_ended(
         &mut self,
         now: MonotonicTime,
         call: Call,
         begun_at: MonotonicTime,
-        is_refused: bool,
+        is_rejected: bool,
     ) {
         self.running_until = now;
         let method = self.method(call.method);
 
         // A slow handler alone is no overload.
         let has_waited = begun_at.since(call.arrived_at) > spare(call.within());
-        if has_waited && (is_refused || now > call.deadline) {
+        if has_waited && (is_rejected || now > call.deadline) {
             method.fall_behind(now, call.within());
         }
         // Shedding keeps calls from becoming overdue, so a shed call counts as a sign of overload. It does so only
         // while handlers run, which corrects a wrong estimate.
-        if std::mem::take(&mut method.has_refused) {
+        if std::mem::take(&mut method.has_rejected) {
             method.fall_behind(now, method.overdue);
         }
     }
@@ -238,7 +238,7 @@ impl Method {
             watched: None,
             overdue: Duration::ZERO,
             behind_until: MonotonicTime::ZERO,
-            has_refused: false,
+            has_rejected: false,
         }
     }
 

@@ -61,7 +61,7 @@ impl<T> Slices<T> {
 
     /// Returns whether a call with this timeout is shed. Once a call of its method was overdue, and until the queue is
     /// empty, a call may wait only for half of its timeout: its later steps and its reply need the threads too.
-    pub fn refuses(
+    pub fn rejects(
         &self,
         method: usize,
         within: Duration,

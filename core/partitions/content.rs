@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  message ─ serde ─▶ Content ─┬─ digest ─▶ one hash for each field: compared with the digest that is stored with the key
-//!                              └─ compat ─▶ the bytes that an earlier attempt may have had, if its key has no digest
+//!                              └─ migrations ─▶ the bytes that an earlier attempt may have had, if its key has no digest
 //! ```
 //!
 //! Bytes can't decide it. A `HashMap` has another order in each process, and a deploy adds fields.

@@ -49,7 +49,8 @@ pub struct LostRows {
 pub enum RowsNotAbandoned {
     /// They may still be readable somewhere. Nothing changed.
     #[error("its damaged rows were not given up: {0}")]
-    Refused(String),
+    #[serde(rename = "Refused")]
+    Rejected(String),
     /// Some or all of them may have been abandoned.
     #[error("its damaged rows may have been given up: {0}; repeat the command")]
     Unfinished(String),

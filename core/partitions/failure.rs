@@ -1,6 +1,8 @@
 //! The details of a failed request, from its handler or from the runtime. They travel as [tagged
 //! fields](crate::fields), so they can be extended.
 
+pub mod stored;
+
 use std::fmt;
 
 use bytes::BytesMut;
@@ -49,7 +51,7 @@ pub enum Cause {
     /// The request ran before, and a deletion has erased its reply.
     ReplyErased,
     /// The runtime rejected the request, or something that its handler needed.
-    Refused(RejectReason),
+    RuntimeRejection(RejectReason),
 }
 
 /// The error that a handler has passed on.
@@ -64,7 +66,7 @@ pub struct Source {
 /// How a [`Failure`] is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// As a text that every release reads.
+    /// As one text: see [`stored`].
     Spelled,
     /// As the very text in which it has arrived, so that all replicas store the same bytes.
     Verbatim,
@@ -89,15 +91,15 @@ impl Failure {
     }
 
     /// The runtime's reason for the rejection, if that is the cause.
-    pub const fn refusal(&self) -> Option<RejectReason> {
-        if let Cause::Refused(rejection) = self.cause { Some(rejection) } else { None }
+    pub const fn rejection(&self) -> Option<RejectReason> {
+        if let Cause::RuntimeRejection(rejection) = self.cause { Some(rejection) } else { None }
     }
 
     /// True if a rejection that clients would retry has followed a change. Clients must not see its code.
     pub const fn has_failed_halfway(&self) -> bool {
         use RejectReason::{BacklogFull, NodeFull, NotRunning, Unavailable};
         self.maybe_changed
-            && matches!(self.refusal(), Some(BacklogFull | NodeFull | NotRunning | Unavailable))
+            && matches!(self.rejection(), Some(BacklogFull | NodeFull | NotRunning | Unavailable))
     }
 
     /// True unless it is known that the request has changed nothing.
@@ -107,11 +109,11 @@ impl Failure {
 
     /// The text for a quotation. It omits a rejection's advice, which applies only to the rejected step.
     pub fn reason(&self) -> &str {
-        if self.refusal().is_some() { without_advice(&self.text) } else { &self.text }
+        if self.rejection().is_some() { without_advice(&self.text) } else { &self.text }
     }
 
     pub(crate) fn put_fields(&self, into: &mut BytesMut) {
-        let subject = match self.refusal() {
+        let subject = match self.rejection() {
             Some(RejectReason::UnknownMessage(message) | RejectReason::NoWorker(message)) => message.0,
             Some(RejectReason::KeyUndecided(fingerprint)) => fingerprint.0,
             _ => 0,
@@ -146,7 +148,7 @@ impl Failure {
         let cause = causes(number(subject)?).nth(number(cause)? as usize);
         let actor = string(actor)?;
         Ok(Box::new(Self {
-            cause: cause.unwrap_or(Cause::Refused(RejectReason::Other)),
+            cause: cause.unwrap_or(Cause::RuntimeRejection(RejectReason::Other)),
             text: string(text)?.unwrap_or_default(),
             maybe_changed: maybe_changed.is_some(),
             maybe_unseen: maybe_unseen.is_some(),
@@ -194,7 +196,9 @@ fn causes(subject: u64) -> impl Iterator<Item = Cause> {
         RejectReason::ConsistentSnapshotLost,
         RejectReason::NeedsIdentity,
     ];
-    [Cause::Plain, Cause::Typed, Cause::ReplyErased].into_iter().chain(rejections.map(Cause::Refused))
+    [Cause::Plain, Cause::Typed, Cause::ReplyErased]
+        .into_iter()
+        .chain(rejections.map(Cause::RuntimeRejection))
 }
 
 impl From<String> for Box<Failure> {

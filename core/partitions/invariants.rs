@@ -240,7 +240,7 @@ impl InvariantChecker {
             let eligible: Vec<_> = holders.map(ReplicaLocation::of).collect();
             let wanted = group.spec.replication;
             let spread_over_zones = group.spec.strategy == "balanced"
-                && !directory_replicas::follow_voters(group.id, &group.spec, &snapshot.members);
+                && !directory_replicas::follow_voters(group.id, &group.spec);
 
             for (index, assignment) in (0..).zip(&group.assignments) {
                 let partition = PartitionId { group: group.id, index };

@@ -1,7 +1,7 @@
 //! The ids of a message type, by which nodes recognise it after it has moved to another module or crate.
 //!
 //! ```text
-//!  shop::cart::Add   path id      hash of the whole name: the only id of a node without `Feature::MovableIds`
+//!  shop::cart::Add   path id      hash of the whole name, in the data of format 1 and 2 and in fingerprints
 //!                    movable id   40 bits from `Add`, 24 bits from the whole name
 //!                    exact id     another hash of the whole name, if the sender has two types `Add`
 //! ```

@@ -73,7 +73,7 @@ pub enum RejectReason {
 }
 
 /// Creates a [`RejectReason::Other`].
-pub fn refused(reason: impl Into<String>) -> CallError {
+pub fn runtime_rejection(reason: impl Into<String>) -> CallError {
     RejectReason::Other.error(reason)
 }
 
@@ -85,13 +85,13 @@ pub fn invalid(reason: impl Into<String>) -> CallError {
 impl RejectReason {
     /// Returns the reason for the rejection that an error carries.
     pub fn of(error: &CallError) -> Option<Self> {
-        error.failure()?.refusal()
+        error.failure()?.rejection()
     }
 
     /// Creates the error for this rejection, with a human-readable text.
     #[cold]
     pub fn error(self, text: impl Into<String>) -> CallError {
-        CallError::Rejected(Failure::new(Cause::Refused(self), text))
+        CallError::Rejected(Failure::new(Cause::RuntimeRejection(self), text))
     }
 
     /// Returns the message type for which the node that sent this error has no handler.

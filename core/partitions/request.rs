@@ -115,14 +115,16 @@ pub enum CallError {
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Rejected(failure) if failure.is_in_doubt() && failure.refusal().is_some() => {
+            Self::Rejected(failure) if failure.is_in_doubt() && failure.rejection().is_some() => {
                 f.write_str(&failure::in_doubt(failure.reason()))
             }
             Self::WorkerFailed(failure) if failure.details.is_some() => {
                 let text = PublicCallError::from(self.clone()).to_string();
                 f.write_str(&failure::with_details(&text, failure.details.as_deref()))
             }
-            Self::Rejected(failure) if failure.refusal() == Some(RejectReason::Unavailable) => failure.fmt(f),
+            Self::Rejected(failure) if failure.rejection() == Some(RejectReason::Unavailable) => {
+                failure.fmt(f)
+            }
             other => PublicCallError::from(other.clone()).fmt(f),
         }
     }
@@ -185,7 +187,7 @@ impl CallError {
     #[must_use]
     pub fn after_unseen(mut self) -> Self {
         if let Self::Rejected(failure) = &mut self
-            && failure.refusal().is_some_and(|rejection| !rejection.is_about_request())
+            && failure.rejection().is_some_and(|rejection| !rejection.is_about_request())
         {
             failure.maybe_unseen = true;
         }

@@ -2,9 +2,6 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
-use crate::cluster::deploys::release::Release;
-use crate::cluster::deploys::requirements::Requirement;
-use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::{GroupPlan, Snapshot};
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
 use crate::partitioner::{KeyError, Partitioner};
@@ -15,6 +12,7 @@ pub const KEY_LEN_MAX: usize = 64 << 10;
 
 /// Reason why a key has no route. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RouteError {
     /// No snapshot is known yet, or it does not contain the group.
     #[error("no partitions exist yet: the cluster has no snapshot")]
@@ -50,18 +48,6 @@ pub struct RoutingTable {
     nodes: Box<[NodeBoot]>,
     users: Option<GroupRoutes>,
     names: Option<GroupRoutes>,
-    all_read_call_chains: bool,
-    all_know_movable_ids: bool,
-    /// The nodes that don't read the notes of idempotency keys.
-    without_key_notes: Vec<NodeBoot>,
-    /// The nodes without [`Feature::Trees`], which don't read the details of calls.
-    without_call_details: Vec<NodeBoot>,
-    all_read_message_ids: bool,
-    /// The nodes without [`Feature::TaggedFields`].
-    without_fields: Vec<NodeBoot>,
-    entity_obstacle: Option<String>,
-    all_know_detached_attempts: bool,
-    allows_projections: bool,
     /// The members that are neither away nor lost.
     serving: Vec<NodeBoot>,
 }
@@ -83,10 +69,6 @@ pub struct ResolvedRoute<'a> {
     pub primary: &'a NodeBoot,
 }
 
-fn boots_without(snapshot: &Snapshot, feature: Feature) -> Vec<NodeBoot> {
-    snapshot.members.iter().filter(|it| !it.info.has(feature)).map(|it| it.id().clone()).collect()
-}
-
 impl Default for RoutingTable {
     /// The table before the first snapshot. It contains no routes.
     fn default() -> Self {
@@ -96,15 +78,6 @@ impl Default for RoutingTable {
             nodes: [].into(),
             users: None,
             names: None,
-            all_read_call_chains: false,
-            all_know_movable_ids: false,
-            without_key_notes: Vec::new(),
-            without_call_details: Vec::new(),
-            all_read_message_ids: false,
-            without_fields: Vec::new(),
-            entity_obstacle: None,
-            all_know_detached_attempts: false,
-            allows_projections: false,
             serving: Vec::new(),
         }
     }
@@ -134,18 +107,6 @@ impl RoutingTable {
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
-            all_read_call_chains: snapshot.oldest_release() >= Release::V0_1_1,
-            all_know_movable_ids: snapshot.oldest_release() >= Release::V0_1_2,
-            without_key_notes: (snapshot.members.iter())
-                .filter(|member| member.info.release() < Release::V0_1_2)
-                .map(|member| member.id().clone())
-                .collect(),
-            without_call_details: boots_without(snapshot, Feature::Trees),
-            all_read_message_ids: snapshot.all_have(Feature::Cuts),
-            without_fields: boots_without(snapshot, Feature::TaggedFields),
-            entity_obstacle: entity_obstacle(snapshot),
-            all_know_detached_attempts: snapshot.all_have(Feature::DetachedAttempts),
-            allows_projections: Requirement::PROJECTIONS.obstacle(&snapshot.members).is_none(),
             serving: (snapshot.members.iter())
                 .filter(|member| member.status.may_serve())
                 .map(|member| member.id().clone())
@@ -153,59 +114,9 @@ impl RoutingTable {
         }
     }
 
-    /// The reason why a partition must not store its first entity, and what to do about it.
-    pub fn entity_obstacle(&self) -> Option<&str> {
-        self.entity_obstacle.as_deref()
-    }
-
     /// The members that are neither away nor lost. Only they can have a lease.
     pub fn serving_nodes(&self) -> &[NodeBoot] {
         &self.serving
-    }
-
-    /// True if every member has [`Feature::DetachedAttempts`].
-    pub const fn all_know_detached_attempts(&self) -> bool {
-        self.all_know_detached_attempts
-    }
-
-    /// True if the members meet [`Requirement::PROJECTIONS`].
-    pub const fn allows_projections(&self) -> bool {
-        self.allows_projections
-    }
-
-    /// True if every member reads calls that carry their call chain.
-    pub const fn all_read_call_chains(&self) -> bool {
-        self.all_read_call_chains
-    }
-
-    /// True if every member knows message types by their movable ids.
-    pub const fn all_know_movable_ids(&self) -> bool {
-        self.all_know_movable_ids
-    }
-
-    /// True if this member reads calls whose idempotency key has a note.
-    pub fn reads_key_notes(&self, node: &NodeBoot) -> bool {
-        !self.without_key_notes.contains(node)
-    }
-
-    /// True if this member reads calls that carry their key, or the mark of a cast.
-    pub fn reads_call_details(&self, node: &NodeBoot) -> bool {
-        !self.without_call_details.contains(node)
-    }
-
-    /// True if this member reads the header of a call as tagged fields.
-    pub fn reads_fields(&self, node: &NodeBoot) -> bool {
-        !self.without_fields.contains(node)
-    }
-
-    /// True if all members can read durable messages that have an id.
-    pub const fn all_read_message_ids(&self) -> bool {
-        self.all_read_message_ids
-    }
-
-    /// True if all members resend a call with a request identity when its primary requires one.
-    pub fn all_repeat_with_identity(&self) -> bool {
-        self.without_call_details.is_empty()
     }
 
     /// Version of the snapshot, or zero before the first one.
@@ -283,24 +194,6 @@ impl GroupRoutes {
 #[inline(always)]
 const fn check_len(key: &[u8]) -> Result<(), RouteError> {
     if key.len() > KEY_LEN_MAX { Err(RouteError::KeyTooLong(key.len())) } else { Ok(()) }
-}
-
-/// Returns the reason why a partition must not store its first entity under this snapshot, and what to do about it.
-fn entity_obstacle(snapshot: &Snapshot) -> Option<String> {
-    if !snapshot.group(GroupId::Users)?.spec.replicated {
-        // The leader of such a cluster moves partitions without waiting for their state.
-        return Some("this cluster was founded without replicated state, so entities need tumen 0.1.2 or later on all nodes; nothing changed; retry after the deploy".into());
-    }
-    // Such a node could not take the partition over, and without `Feature::KindNames` its replica would become
-    // unreadable.
-    let node = snapshot
-        .members
-        .iter()
-        .find(|member| member.status.may_serve() && member.info.blocks_entities())?
-        .name();
-    Some(format!(
-        "{node} runs a program without entities; nothing changed; retry when all nodes register them"
-    ))
 }
 
 #[cfg(test)]

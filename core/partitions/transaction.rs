@@ -1,7 +1,7 @@
 //! The writes of one handler to its partition's table. Entities and the key-value store both collect them here.
 
 use super::entry::{Changes, KindId};
-use super::reject_reason::{invalid, refused};
+use super::reject_reason::{invalid, runtime_rejection};
 use super::request::CallError;
 use crate::table::entities::EntityRecord;
 use crate::table::{CollectionId, Part, Payload, Row, collections};
@@ -124,7 +124,7 @@ fn partition_full(part: Part) -> CallError {
             "the entities of this partition have reached their largest size, or its table is full; nothing changed; delete entities"
         }
     };
-    refused(format!("{reason}, or restore a backup into a cluster with more partitions"))
+    runtime_rejection(format!("{reason}, or restore a backup into a cluster with more partitions"))
 }
 
 fn too_long() -> CallError {

@@ -1,6 +1,6 @@
 //! The place of one key in a map, which saves a second search.
 
-use super::{Place, SortedMap};
+use super::{Position, SortedMap};
 
 /// The result of [`SortedMap::entry`].
 pub enum Entry<'a, K, V> {
@@ -13,13 +13,13 @@ pub enum Entry<'a, K, V> {
 /// The place of a key that the map has.
 pub struct OccupiedEntry<'a, K, V> {
     pub(super) map: &'a mut SortedMap<K, V>,
-    pub(super) place: Place,
+    pub(super) place: Position,
 }
 
 /// The place of a key that the map doesn't have.
 pub struct VacantEntry<'a, K, V> {
     pub(super) map: &'a mut SortedMap<K, V>,
-    pub(super) place: Place,
+    pub(super) place: Position,
     pub(super) key: K,
 }
 

@@ -38,7 +38,7 @@ impl Streak {
     }
 
     /// Returns the age of the streak while it is a problem.
-    pub fn troubled_for(&self, now: MonotonicTime) -> Option<Duration> {
+    pub fn unhealthy_for(&self, now: MonotonicTime) -> Option<Duration> {
         (self.failures >= FAILURES_MIN && !self.is_calm(now)).then(|| now.since(self.first))
     }
 
@@ -57,19 +57,19 @@ impl Streak {
 mod tests {
     use super::*;
 
-    fn is_trouble(failures: &[u64], now: u64) -> bool {
+    fn is_problem(failures: &[u64], now: u64) -> bool {
         let at = |second: u64| MonotonicTime::from_millis(1000 * second);
         let mut streak = Streak::new(at(failures[0]));
         failures[1..].iter().for_each(|second| streak.handle_failure(at(*second)));
-        streak.troubled_for(at(now)).is_some()
+        streak.unhealthy_for(at(now)).is_some()
     }
 
     #[test]
     fn three_close_failures_are_a_trouble_until_it_is_calm() {
-        assert!(!is_trouble(&[1, 2], 2));
-        assert!(is_trouble(&[1, 2, 3], 12));
-        assert!(!is_trouble(&[1, 2, 3], 13));
-        assert!(!is_trouble(&[1, 2, 40], 40));
-        assert!(is_trouble(&[0, 20, 40], 59), "regular failures do not flap");
+        assert!(!is_problem(&[1, 2], 2));
+        assert!(is_problem(&[1, 2, 3], 12));
+        assert!(!is_problem(&[1, 2, 3], 13));
+        assert!(!is_problem(&[1, 2, 40], 40));
+        assert!(is_problem(&[0, 20, 40], 59), "regular failures do not flap");
     }
 }

@@ -72,9 +72,6 @@ impl Exchange {
     /// Announces a change in each peer's next batch.
     pub(super) fn announce(&mut self, key: &AnnouncementKey, actions: &mut Vec<Action>) {
         for (node, peer) in &mut self.peers {
-            if key.is_room() && !peer.reads_rooms {
-                continue;
-            }
             let was_due = peer.queue.is_due();
             peer.queue.announcements.insert(key.clone());
             if !was_due && peer.queue.is_due() {
@@ -109,13 +106,13 @@ impl Exchange {
     }
 
     /// Everything that this node announces to a peer.
-    pub(super) fn all_announcements(&self, reads_rooms: bool) -> BTreeSet<AnnouncementKey> {
+    pub(super) fn all_announcements(&self) -> BTreeSet<AnnouncementKey> {
         let subscribed = self.topics.iter().filter(|(_, state)| !state.subscribers.is_empty());
         let topics = subscribed.map(|(topic, _)| AnnouncementKey::Topic(topic.clone()));
         let own = self.groups.iter().flat_map(|(group, members)| {
             let own = members.keys().filter(|member| member.node == self.this);
             own.map(|member| AnnouncementKey::Member(group.clone(), member.actor))
         });
-        topics.chain(own).filter(|key| reads_rooms || !key.is_room()).collect()
+        topics.chain(own).collect()
     }
 }

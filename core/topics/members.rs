@@ -13,7 +13,7 @@ use crate::names::{ActorAddress, Name};
 pub enum GroupKey {
     /// A group of actors. Their values are empty.
     Actors(Name),
-    /// A room. Only nodes with `Feature::Presence` receive its entries.
+    /// A room.
     Room(Name),
 }
 

@@ -70,6 +70,7 @@ pub enum Action {
 
 /// A summary of a topic, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TopicInfo {
     /// Name of the topic.
     pub topic: Topic,

@@ -19,8 +19,8 @@ use crate::names::ActorAddress;
 use crate::time::MonotonicTime;
 
 impl Exchange {
-    /// A session with a boot of a node was established. The node receives all announcements that it reads.
-    pub fn handle_session_up(&mut self, peer: &NodeBoot, session: u64, reads_rooms: bool) -> Vec<Action> {
+    /// A session with a boot of a node was established. The node receives all announcements.
+    pub fn handle_session_up(&mut self, peer: &NodeBoot, session: u64) -> Vec<Action> {
         let mut actions = self.end_session(&peer.node);
         let is_other = |received: &ReceivedPosition| received.publisher != *peer;
         for state in self.topics.values_mut() {
@@ -34,12 +34,10 @@ impl Exchange {
         }
 
         self.last_stream += 1;
-        let queue =
-            MessageQueue::new(self.last_stream, self.all_announcements(reads_rooms), self.last_barrier);
+        let queue = MessageQueue::new(self.last_stream, self.all_announcements(), self.last_barrier);
         let new_peer = Peer {
             id: peer.clone(),
             session,
-            reads_rooms,
             queue,
             incoming_stream: 0,
             next_batch: 0,
@@ -164,8 +162,10 @@ impl Exchange {
     }
 
     fn restart_stream(&mut self, to: &NodeName, batch: BatchId, actions: &mut Vec<Action>) {
-        let Some(peer) = self.peers.get(to).filter(|peer| peer.queue.is_in_flight(batch)) else { return };
-        let announcements = self.all_announcements(peer.reads_rooms);
+        if !self.peers.get(to).is_some_and(|peer| peer.queue.is_in_flight(batch)) {
+            return;
+        }
+        let announcements = self.all_announcements();
         let Some(peer) = self.peers.get_mut(to) else { return };
         self.last_stream += 1;
         self.counts.restarts += 1;

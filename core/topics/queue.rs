@@ -33,10 +33,6 @@ impl AnnouncementKey {
     const fn is_topic(&self) -> bool {
         matches!(self, Self::Topic(_))
     }
-
-    pub(super) const fn is_room(&self) -> bool {
-        matches!(self, Self::Member(GroupKey::Room(_), _))
-    }
 }
 
 /// A message in the queue.

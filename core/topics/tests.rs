@@ -112,7 +112,7 @@ impl World {
         self.sessions.insert(pair, self.session);
         for (one, other) in [(a, b), (b, a)] {
             let peer = self.nodes[other].0.clone();
-            let actions = self.nodes[one].1.handle_session_up(&peer, self.session, true);
+            let actions = self.nodes[one].1.handle_session_up(&peer, self.session);
             self.run(one, actions);
         }
     }

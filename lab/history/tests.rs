@@ -108,9 +108,9 @@ fn a_history_says_which_key_and_what_could_not_come_next() {
     for (key, wrong) in [("good", false), ("bad", true)] {
         let first = history.record_call(key, ms(1), Call::Write(1));
         history.record_reply(&first, ms(2), Reply::Done).unwrap();
-        let refused = history.record_call(key, ms(2), Call::Write(9));
-        history.record_rejection(&refused);
-        assert_eq!(history.record_reply(&refused, ms(3), Reply::Done), Err(InvalidReply));
+        let rejected = history.record_call(key, ms(2), Call::Write(9));
+        history.record_rejection(&rejected);
+        assert_eq!(history.record_reply(&rejected, ms(3), Reply::Done), Err(InvalidReply));
         let read = history.record_call(key, ms(3), Call::Read);
         assert_eq!(history.record_reply(&read, ms(4), Reply::Done), Err(InvalidReply));
         history.record_reply(&read, ms(4), Reply::Value(Some(if wrong { 9 } else { 1 }))).unwrap();

@@ -119,23 +119,26 @@ impl State {
                 self.nodes[node].dial_schedule.handle_found(now, &dial.target, &met);
             }
             Ok(Verdict::Wait) => self.handle_dial_failed(node, dial, Probe::Accepted),
-            Err((refusal, by_dialler)) => self.refuse(node, other, dial, refusal, by_dialler),
+            Err((rejection, by_dialler)) => self.reject(node, other, dial, rejection, by_dialler),
         }
         self.schedule_dials(node);
     }
 
-    fn refuse(&mut self, node: usize, other: usize, dial: Dial, refusal: PeerRejection, by_dialler: bool) {
+    fn reject(&mut self, node: usize, other: usize, dial: Dial, rejection: PeerRejection, by_dialler: bool) {
         let now = self.moment();
-        if refusal == PeerRejection::Itself {
+        if rejection == PeerRejection::Itself {
             self.nodes[node].dial_schedule.handle_found_self(&dial.target);
-            self.notify(node, Event::Refused { address: dial.address, refusal, by_us: true });
+            self.notify(node, Event::Rejected { address: dial.address, rejection, by_us: true });
             return;
         }
-        self.nodes[node].dial_schedule.handle_refused(now, &dial.target);
+        self.nodes[node].dial_schedule.handle_rejected(now, &dial.target);
         let theirs = self.nodes[node].address.clone();
-        self.nodes[if by_dialler { node } else { other }].counts.refused += 1;
-        self.notify(other, Event::Refused { address: theirs, refusal: refusal.clone(), by_us: !by_dialler });
-        self.notify(node, Event::Refused { address: dial.address, refusal, by_us: by_dialler });
+        self.nodes[if by_dialler { node } else { other }].counts.rejected += 1;
+        self.notify(
+            other,
+            Event::Rejected { address: theirs, rejection: rejection.clone(), by_us: !by_dialler },
+        );
+        self.notify(node, Event::Rejected { address: dial.address, rejection, by_us: by_dialler });
     }
 
     /// Decides whether two nodes become peers. An error contains the reason for the rejection, and true if it is the
@@ -149,8 +152,8 @@ impl State {
         if self.nodes[dialler].cookie.as_bytes() != self.nodes[other].cookie.as_bytes() {
             return Err((PeerRejection::Cookie, false));
         }
-        ours.check_peer(&theirs).map_err(|refusal| (refusal, false))?;
-        theirs.check_peer(&ours).map_err(|refusal| (refusal, true))?;
+        ours.check_peer(&theirs).map_err(|rejection| (rejection, false))?;
+        theirs.check_peer(&ours).map_err(|rejection| (rejection, true))?;
 
         for (at, peer, by_dialler) in [(other, dialler, false), (dialler, other, true)] {
             match self.check_name(at, peer) {

@@ -115,7 +115,7 @@ pub(crate) fn replica_reads(target: &Target, all: &[Typed<'_>]) -> TokenStream {
     let replica = if target.actor == Actor::Entity { quote!(Replica) } else { quote!(WorkerReplica) };
     let methods = all.iter().filter(|typed| typed.method.is_query).map(|typed| {
         let Typed { message, reply, .. } = &typed;
-        let future = typed.future(&quote!(::tumen::ReplicaRead<#reply>), &quote!('a));
+        let future = typed.future(&quote!(::tumen::partitions::ReplicaRead<#reply>), &quote!('a));
         typed.method(&quote!(&self), &future, &typed.with_error(&quote!(self.0.query(#message))))
     });
     quote!(impl<'a> #via<::tumen::__private::#replica<'a, #ty>> { #(#methods)* })

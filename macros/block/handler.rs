@@ -75,10 +75,15 @@ impl Method {
 
         let implement = |handler: &str, head: TokenStream| {
             let handler = format_ident!("{handler}");
+            let module = match target.actor {
+                Actor::Entity => quote!(entity),
+                Actor::Child => quote!(names),
+                Actor::Worker | Actor::ReplicatedWorker => quote!(worker),
+            };
             let head = located(head, at(self.name.span()));
             quote_spanned! {function::output_span(signature)=>
                 #(#cfg)*
-                impl ::tumen::#handler<#message> for #ty {
+                impl ::tumen::#module::#handler<#message> for #ty {
                     #[allow(unused_variables)]
                     #head -> ::tumen::Result<<#message as ::tumen::Message>::Reply> {
                         #note

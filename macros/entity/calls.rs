@@ -125,7 +125,7 @@ fn returned(target: &Target, method: &Method) -> TokenStream {
         #declaration
 
         #(#cfg)*
-        impl #via<&::tumen::Returned> {
+        impl #via<&::tumen::entity::Returned> {
             #[doc(hidden)]
             #visibility fn #name(&self) -> ::core::option::Option<#named> {
                 #body

@@ -212,7 +212,7 @@ impl Effect {
         let message = quote!(::tumen::__private::Finished<#parameters>);
         Ok(quote_spanned! {at(then.ident.span())=>
             #(#cfg)*
-            impl ::tumen::EntityHandler<#message> for #ty {
+            impl ::tumen::entity::EntityHandler<#message> for #ty {
                 async fn handle(&mut self, message: #message, cx: &mut ::tumen::EntityContext<Self>) -> ::tumen::Result<()> {
                     let finished = message.open(cx)?;
                     #call

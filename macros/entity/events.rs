@@ -66,7 +66,7 @@ impl Events {
         let check = advice::require(&cfg, &target.resolve(&ty.ty), "Data");
         let route = has_route.then(|| quote!(#(#cfg)* let handlers = handlers.events_http();));
         (
-            quote_spanned!(at(ty.span())=> #check #(#cfg)* impl ::tumen::EntityEvents for #entity { #ty #kept }),
+            quote_spanned!(at(ty.span())=> #check #(#cfg)* impl ::tumen::entity::EntityEvents for #entity { #ty #kept }),
             quote!(#route),
         )
     }

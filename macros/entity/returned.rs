@@ -89,7 +89,7 @@ impl Returns {
                 #[allow(unused_variables, unreachable_code)]
                 async fn on_returned(
                     &mut self,
-                    returned: ::tumen::Returned,
+                    returned: ::tumen::entity::Returned,
                     cx: &mut ::tumen::EntityContext<Self>,
                 ) -> ::tumen::Result<()> {
                     #(#cases)*

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep_until};
-use tumen_actors::cluster::arbiter::PART_PLACES;
+use tumen_actors::cluster::arbiter::PART_SLOTS;
 use tumen_actors::task;
 use tumen_actors::transport::tls::read_certificates;
 use tumen_core::ClusterName;
@@ -350,7 +350,7 @@ impl Client {
         let advice = match status {
             StatusCode::UNAUTHORIZED => "; check the token of the pod's service account",
             StatusCode::FORBIDDEN if name != self.name => {
-                let names: Vec<_> = (1..=PART_PLACES).map(|number| self.part_name(number)).collect();
+                let names: Vec<_> = (1..=PART_SLOTS).map(|number| self.part_name(number)).collect();
                 &format!(
                     "; the pod's service account needs get, create and update for the Leases {}",
                     names.join(", ")

@@ -136,7 +136,7 @@ pub(super) fn settings(
     HostedCode { replicated, children, placements, resolver }: HostedCode,
 ) -> Settings {
     let knows_others = !config.join.is_empty() || discover.is_some() || arbiter.is_some();
-    let founds = !knows_others || config.bootstrap_expect.is_some() || arbiter.is_some();
+    let bootstraps = !knows_others || config.bootstrap_expect.is_some() || arbiter.is_some();
     // With an arbiter, one node is enough for an application that stores nothing.
     let intended_size = config.bootstrap_expect.or((arbiter.is_some() && !replicated).then_some(1));
     let is_for_development = !knows_others && config.cookie.is_none() && !config.is_given("replication");
@@ -151,13 +151,13 @@ pub(super) fn settings(
         labels: config.labels.clone(),
         weight: config.weight,
         is_caller: config.caller,
-        hidden_feature: None,
+        credentials: None,
         removed_kinds: Default::default(),
         supervisor,
-        groups: groups(config, founds, replicated),
+        groups: groups(config, bootstraps, replicated),
         seeds: config.join.iter().map(Value::show).collect(),
         discover,
-        may_bootstrap: founds,
+        may_bootstrap: bootstraps,
         arbiter: arbiter.map(|store| ArbiterSettings {
             store,
             window: config.arbiter_window,
@@ -214,8 +214,8 @@ pub(super) fn settings(
 
 /// Returns the settings of the partitions. The cluster is founded with them, or they are compared with those of an existing
 /// cluster. A node that joins without any of these settings takes those of the cluster.
-fn groups(config: &Config, founds: bool, replicated: bool) -> Vec<(GroupId, GroupSpec)> {
-    if !founds && !CLUSTER_SETTINGS.iter().any(|setting| config.is_given(setting)) {
+fn groups(config: &Config, bootstraps: bool, replicated: bool) -> Vec<(GroupId, GroupSpec)> {
+    if !bootstraps && !CLUSTER_SETTINGS.iter().any(|setting| config.is_given(setting)) {
         return Vec::new();
     }
     let users = GroupSpec { replicated, ..config.group_spec() };

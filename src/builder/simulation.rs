@@ -15,8 +15,8 @@ pub(crate) struct Simulation {
     pub(crate) address: String,
     /// Addresses of the other nodes.
     pub(crate) seeds: Vec<String>,
-    /// Number of nodes that found the cluster together.
-    pub(crate) founders: usize,
+    /// Number of nodes that bootstrap the cluster together.
+    pub(crate) first_nodes: usize,
     pub(crate) disk: SimulatedDisk,
     /// True if the node uses its disk even without a `data_dir`.
     pub(crate) always_uses_disk: bool,
@@ -26,7 +26,7 @@ pub(crate) struct Simulation {
 
 impl Simulation {
     pub(super) fn into_surroundings(self) -> Surroundings {
-        let Self { network, clock, address, seeds, founders, disk, always_uses_disk, has_own_host } = self;
+        let Self { network, clock, address, seeds, first_nodes, disk, always_uses_disk, has_own_host } = self;
         let connect: TransportFactory = Box::new(move |greet| {
             Box::pin(async move { Ok(network.node(greet, Cookie::none(), transport::Settings::default())) })
         });
@@ -43,9 +43,9 @@ impl Simulation {
             let state_dir = None;
             let discover = None;
             let may_bootstrap = true;
-            // A single founder then listens first. Otherwise each node that is added to it could found a cluster of its own.
+            // A single bootstrapping node then listens first. Otherwise each node that is added to it could bootstrap a cluster of its own.
             let is_findable = !seeds.is_empty();
-            let bootstrap_expect = founders;
+            let bootstrap_expect = first_nodes;
             Settings {
                 clock,
                 seeds,

@@ -12,6 +12,7 @@ use tumen_actors::entities::{self, EntityKinds, PerNode};
 use tumen_actors::names::children::child::ChildKinds;
 use tumen_actors::node::{Runtime, StartError};
 use tumen_actors::platform;
+use tumen_actors::transport::Credentials;
 use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::membership::loopback::is_served_by;
@@ -90,7 +91,7 @@ async fn start_node(
     application
         .message_names
         .push(kinds.iter().flat_map(|kind| &kind.messages).map(|(_, name)| *name).collect());
-    let message_names = MessageNames::new(&application.message_names, application.always_sends_paths)?;
+    let message_names = MessageNames::new(&application.message_names)?;
     if config.consistency.is_available() {
         let kinds: Vec<String> = kinds.unmergeable().map(ToString::to_string).collect();
         if !kinds.is_empty() {
@@ -162,7 +163,9 @@ async fn start_node(
     let hosted_code = HostedCode { replicated, children: child_kinds, placements, resolver };
     let mut settings =
         adapt(settings(&config, addresses, hooks, connect, secrets.cookies(), strategies, hosted_code));
-    settings.hidden_feature = application.hidden_feature;
+    if !is_simulated {
+        settings.credentials = Some(Credentials { cookies: secrets.cookies(), tls: secrets.tls().cloned() });
+    }
     settings.coordinator.release = application.release;
     settings.removed_kinds = application.removed_kinds;
 

@@ -298,7 +298,7 @@ impl Items {
         let inner = self.inner.lock();
         inner
             .id
-            .map(|id| Ok((id, inner.table.clone().ok_or_else(|| Error::refused(NOT_MOVABLE))?)))
+            .map(|id| Ok((id, inner.table.clone().ok_or_else(|| Error::runtime_rejection(NOT_MOVABLE))?)))
             .transpose()
     }
 
@@ -368,7 +368,7 @@ pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, ItemTooLong> 
 fn read_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<(T, Reading)> {
     let (decoded, _) = binding::with(Binding::None, || decode_state(row.value()));
     decoded.map_err(|err| {
-        Error::refused(format!(
+        Error::runtime_rejection(format!(
             "an item cannot be read: {err}; it stays stored; deploy a version that reads it, or remove it"
         ))
     })
@@ -376,7 +376,7 @@ fn read_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<(T, Reading)>
 
 /// The runtime must not repeat the call, because the handler may have acted outside of its entity.
 fn read_failed(error: &TableError) -> Error {
-    Error::Storage(CallError::WorkerFailed(error.to_string()))
+    Error::Storage(CallError::WorkerFailed(error.to_string().into()))
 }
 
 /// A table whose epoch is over shows another primary's rows.

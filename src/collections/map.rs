@@ -169,7 +169,7 @@ fn bytes_of<Q: AsKey + ?Sized>(key: &Q) -> Vec<u8> {
 }
 
 fn other_key_type<K>() -> Error {
-    Error::refused(format!(
+    Error::runtime_rejection(format!(
         "a key of the map does not have the type {}; the map is unchanged; deploy the version that wrote it, and put keys of a new type \
          into a new field",
         std::any::type_name::<K>()

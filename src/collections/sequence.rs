@@ -73,7 +73,7 @@ impl<T> Sequence<T> {
             }
         };
         if rows.len() < end.saturating_sub(start) {
-            return Err(Error::refused(
+            return Err(Error::runtime_rejection(
                 "items of this collection are missing, because its restore was not finished; restore the backup again",
             ));
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::encoding::{self, Container, Place, PlaceOutcome, Rewrite, keep_unknown_in};
+use tumen_core::encoding::{self, Container, Rewrite, SeparateOutcome, SeparateValue, keep_unknown_in};
 use tumen_core::table::{CollectionId, Row};
 
 use super::items::{ItemTooLong, checked_row};
@@ -74,9 +74,9 @@ impl StoredItem {
             && (self.rewrite)(stored).is_ok_and(|known| encoding::has_unknown(stored, &known, self.rewrite))
     }
 
-    fn place<'a>(&'a self, outcome: PlaceOutcome<'a>) -> Place<'a> {
+    fn place<'a>(&'a self, outcome: SeparateOutcome<'a>) -> SeparateValue<'a> {
         let Self { container, rewrite, .. } = *self;
-        Place { container, rewrite, stored: Some(self.row.value()), was_read: true, outcome }
+        SeparateValue { container, rewrite, stored: Some(self.row.value()), was_read: true, outcome }
     }
 }
 
@@ -112,7 +112,7 @@ impl Seen {
     /// Adds the unknown data to the changed items. Returns the state if it has gained any. `present` are its collections.
     pub(crate) fn complete(
         &self,
-        state: Place<'_>,
+        state: SeparateValue<'_>,
         present: &[CollectionId],
         changed: &mut [ChangedItems],
     ) -> Result<Option<Vec<u8>>, KeepError> {
@@ -127,12 +127,12 @@ impl Seen {
             places.extend(collection.puts().map(|row| {
                 let read = read.get(&(collection.container, row.key())).copied();
                 let previous = read.or_else(|| collection.replaced.get(row));
-                Place {
+                SeparateValue {
                     container: collection.container,
                     rewrite: collection.rewrite,
                     stored: previous.map(|previous| previous.row.value()),
                     was_read: read.is_some(),
-                    outcome: PlaceOutcome::Written(row.value()),
+                    outcome: SeparateOutcome::Written(row.value()),
                 }
             }));
         }
@@ -155,7 +155,7 @@ impl Seen {
         &'a self,
         present: &[CollectionId],
         changed: &[ChangedItems],
-        places: &mut Vec<Place<'a>>,
+        places: &mut Vec<SeparateValue<'a>>,
     ) -> BTreeMap<(Container, &'a [u8]), &'a StoredItem> {
         let present: BTreeSet<_> =
             present.iter().flat_map(|id| [Container::List(id.0), Container::Map(id.0)]).collect();
@@ -169,8 +169,10 @@ impl Seen {
             }
             match changed.get(&item.container).filter(|it| it.rows.contains(&item.row)) {
                 Some(collection) if collection.replaces(&item.row) => _ = replaced.insert(key, item),
-                None if present.contains(&item.container) => places.push(item.place(PlaceOutcome::Unchanged)),
-                _ => places.push(item.place(PlaceOutcome::Removed)),
+                None if present.contains(&item.container) => {
+                    places.push(item.place(SeparateOutcome::Unchanged));
+                }
+                _ => places.push(item.place(SeparateOutcome::Removed)),
             }
         }
         replaced

@@ -56,8 +56,11 @@ fn check_unambiguous(text: &str) -> Result<(), String> {
     let words = |belongs: fn(char) -> bool| text.split(move |c| !belongs(c)).filter(|word| !word.is_empty());
     let numbers: Vec<&str> = words(|c| c.is_ascii_digit() || c == '.').collect();
     let units: Vec<&str> = words(char::is_alphabetic).collect();
-    if text.ends_with(|c: char| c.is_ascii_digit()) {
+    if numbers == [text] {
         return Err(format!("has no unit; write {text}ms or {text}s"));
+    }
+    if text.ends_with(|c: char| c.is_ascii_digit()) {
+        return Err("has no unit after its last number; write it like 1h30m".into());
     }
     if let ([number], ["M"]) = (&numbers[..], &units[..]) {
         return Err(format!("can mean minutes or months; write {number}m, or days such as 30d"));

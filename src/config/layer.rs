@@ -63,7 +63,7 @@ pub struct Layer {
     pub(super) origins: Origins,
     /// Settings whose values could not be parsed. The rules skip them.
     pub(super) unparsed: Vec<&'static str>,
-    /// Partial and keys that could not be parsed.
+    /// Values and keys that could not be parsed.
     pub(super) problems: Vec<Problem>,
     /// Entries that are probably mistakes.
     pub(super) warnings: Vec<Warning>,

@@ -46,7 +46,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     let mut config = values.complete(validator.origins.clone());
     if !has_lease {
         // This applies until a snapshot records a lease.
-        config.lease = lease::FORMER_DEFAULT.max(config.lease_min());
+        config.lease = lease::DEFAULT_LENGTH.max(config.lease_min());
     }
 
     let mut config = validator.check_addresses(config);

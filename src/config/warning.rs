@@ -6,6 +6,7 @@ use super::Address;
 
 /// A warning about a valid configuration. The node logs it when it starts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Warning {
     /// No cookie is configured.
     #[error(

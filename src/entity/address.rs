@@ -15,9 +15,7 @@ use tumen_core::partitions::request::{MessageId, Reply};
 
 use crate::error::{Error, Result};
 use crate::message::{KeyedContent, NamedMessage, named_body};
-use crate::node::{
-    Address, Forms, Node, Payload, ReplicaRead, ReplyBody, call_instead, is_unknown_type, with_message_name,
-};
+use crate::node::{Node, Payload, ReplicaRead, ReplyBody, call_instead, is_unknown_type, with_message_name};
 
 /// The key of an entity, and the node through which to reach it.
 #[derive(Clone)]
@@ -33,7 +31,7 @@ pub(super) struct EntityAddress {
 /// A request that is not sent yet.
 pub(super) struct Request {
     envelope: Bytes,
-    forms: Option<Box<Forms>>,
+    keyed: Option<Box<KeyedContent>>,
     /// The content of a query with an idempotency key. The key counts only where the query is a handler.
     keyed_query: Option<Box<KeyedContent>>,
 }
@@ -65,32 +63,25 @@ impl EntityAddress {
         message: &dyn NamedMessage,
         has_idempotency_key: bool,
     ) -> Prepared {
-        let (envelope, moved) = self.envelope(kind, message)?;
-        let mut keyed = has_idempotency_key.then(|| KeyedContent::for_entity(message)).transpose()?;
-        let keyed_call = if request == CALL { keyed.take() } else { None };
-        Ok(Request { envelope, forms: Forms::of(keyed_call, moved), keyed_query: keyed })
+        let envelope = self.envelope(kind, message)?;
+        let mut content = has_idempotency_key.then(|| KeyedContent::for_entity(message)).transpose()?;
+        let keyed = if request == CALL { content.take() } else { None };
+        Ok(Request { envelope, keyed, keyed_query: content })
     }
 
-    /// Also returns [`Address::moved`].
     #[inline]
-    pub(super) fn envelope(
-        &self,
-        kind: &str,
-        message: &dyn NamedMessage,
-    ) -> Result<(Bytes, Option<&'static str>)> {
+    pub(super) fn envelope(&self, kind: &str, message: &dyn NamedMessage) -> Result<Bytes> {
         let key = self.key();
         self.node.entity_client().check_entity(kind, key)?;
         let name = message.message_type().name;
-        let Address { id, moved } = self.node.message_sender().message_address(name, Encoding::Named);
+        let id = self.node.message_sender().message_id(name, Encoding::Named);
 
         let body = named_body(&|buffer| {
             Envelope::begin(kind, key, id, buffer);
             self.condition.write(buffer);
             message.write_named(buffer)
         });
-        let body =
-            body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))?;
-        Ok((body, moved))
+        body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))
     }
 
     /// Sends a request to the primary.
@@ -106,7 +97,7 @@ impl EntityAddress {
         async move {
             let node = &self.node;
             let key = &*self.key;
-            let Request { envelope, forms, keyed_query } = prepared.map_err(|error| *error)?;
+            let Request { envelope, keyed, keyed_query } = prepared.map_err(|error| *error)?;
             node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
             node.partition_client().inherit(&mut options)?;
 
@@ -115,13 +106,10 @@ impl EntityAddress {
                 idempotency_key: if request == CALL { options.idempotency_key } else { None },
                 ..options
             };
-            let mut reply = match forms {
-                Some(forms) => {
+            let mut reply = match keyed {
+                Some(keyed) => {
                     let payload = Payload { id: request, body: envelope, encoding: Encoding::Named };
-                    node.message_sender()
-                        .call_in_forms(Target::Key(key), payload, forms, first(), None)
-                        .await
-                        .0
+                    node.message_sender().call_keyed(Target::Key(key), payload, keyed, first(), None).await.0
                 }
                 None => node.runtime().router().call(key, request, envelope, first()).await,
             };
@@ -147,13 +135,13 @@ impl EntityAddress {
     ) -> Result<ReplicaRead<ReplyBody>> {
         let node = &self.node;
         node.partition_client().check_not_restoring()?;
-        let Request { envelope, forms, .. } = prepared.map_err(|error| *error)?;
+        let Request { envelope, .. } = prepared.map_err(|error| *error)?;
 
-        let read = |body| node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, self.within);
-        let read = match forms.and_then(|forms| forms.moved) {
-            None => read(envelope.clone()).await,
-            Some(name) => Box::pin(node.message_sender().read_under_paths(name, &envelope, read)).await,
-        };
+        let read = node
+            .runtime()
+            .replica_reads()
+            .read(&self.key, QUERY, envelope.clone(), max_age, self.within)
+            .await;
 
         let above_floor = |epoch| node.runtime().lease_guard().restore_pause().above_floor(epoch);
         if read.as_ref().is_err_and(is_unknown_type) {
@@ -184,7 +172,7 @@ pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()
             if condition == Condition::IfExists
                 && RejectReason::of(err) == Some(RejectReason::UnreadableMessage) =>
         {
-            Err(Error::refused(format!(
+            Err(Error::runtime_rejection(format!(
                 "a call that must not create its entity needs a primary with tumen 0.1.7 or later that can read the message; \
                  retry after the deploy ({err})"
             )))

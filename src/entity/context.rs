@@ -208,7 +208,7 @@ impl<E: Entity> EntityContext<E> {
         if !self.scope.is_deleted {
             return Ok(());
         }
-        Err(Error::refused(format_args!(
+        Err(Error::runtime_rejection(format_args!(
             "{what} would never run, because this handler has deleted its entity; nothing changed; delete it in a later handler"
         )))
     }
@@ -237,7 +237,7 @@ pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
 
 fn reminder_error(err: &ReminderError) -> Error {
     // Capacity is freed when reminders fire, so this error is temporary.
-    if matches!(err, ReminderError::TooMany) { Error::refused(err) } else { Error::invalid(err) }
+    if matches!(err, ReminderError::TooMany) { Error::runtime_rejection(err) } else { Error::invalid(err) }
 }
 
 /// Returns [`run_handler`] without its types.

@@ -22,12 +22,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tumen_actors::caller::changes;
 use tumen_actors::entities::{AttemptInfo, EffectError, EffectKind, EffectType};
-use tumen_core::compat::failure;
 use tumen_core::encoding::{self, Encoding};
-use tumen_core::entities::effects::{self, EffectPolicy, History};
+use tumen_core::entities::effects::{self, EffectPolicy};
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{DurableMessage, MESSAGE_LEN_MAX};
+use tumen_core::partitions::failure::stored;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -40,7 +41,7 @@ use crate::error::{Error, Result, TypedError};
 use crate::message::Message;
 use crate::methods::errors::MethodError;
 pub use crate::node::messages::client::effect_id::EffectId;
-use crate::node::{Application, NodeCell, all_control_effects};
+use crate::node::{Application, NodeCell};
 
 /// The parameters of an effect.
 pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
@@ -85,8 +86,7 @@ impl<E: Entity> Effects<'_, E> {
             delay: Duration::ZERO,
             body: &body,
         };
-        let history = if all_control_effects(cx.node_handle()) { History::Complete } else { History::Local };
-        cx.scope.start_effect(&posted, history)?;
+        cx.scope.start_effect(&posted)?;
         if P::IS_AWAITED {
             cx.scope.await_result();
         }
@@ -151,7 +151,9 @@ impl<P: Effect> Finished<P> {
         }
         let result = match self.result {
             Outcome::Ok(value) => Ok(value),
-            Outcome::Rejected(reason) => Err(Error::from(CallError::Rejected(failure::read(&reason))).into()),
+            Outcome::Rejected(reason) => {
+                Err(Error::from(CallError::Rejected(stored::read_with_doubt(&reason))).into())
+            }
             Outcome::Failed(reason) => Err(Error::failed(reason).into()),
         };
         Ok(Arguments { id, parameters, result })
@@ -202,12 +204,16 @@ impl<P: Effect> EffectType for TypedEffect<P> {
             let key = message.receiver().1.to_owned();
             let incarnation = awaited_by.or(emits_for);
             let cx = EffectContext { id, key, incarnation, node: self.node.wait().await, info };
-            let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error(), &cx.info))?;
+            let run = async {
+                let result = parameters.run(&cx).await;
+                result.map_err(|error| classify(error.into_error(), &cx.info))
+            };
+            let value = changes::of_future(run).await?;
             finish::<P>(message.body, Outcome::Ok(value))
         })
     }
 
-    fn give_up(
+    fn abandon(
         &self,
         message: DurableMessage<'_>,
         error: &EffectError,
@@ -228,12 +234,12 @@ impl<P: Effect> EffectType for TypedEffect<P> {
 
 /// Returns the text of a stored rejection.
 fn readable(rejection: &str) -> String {
-    TypedError::readable(&failure::read(rejection))
+    TypedError::readable(&stored::read_with_doubt(rejection))
 }
 
 fn read<P: Effect>(body: &[u8]) -> Result<Started<P>, EffectError> {
     encoding::decode(body).map_err(|err| {
-        EffectError::Refused(format!(
+        EffectError::Denied(format!(
             "the parameters of the effect {} cannot be read: {err}; deploy a version that can read them",
             P::NAME
         ))
@@ -263,8 +269,11 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
 fn classify(error: Error, info: &AttemptInfo) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
-        CallError::Rejected(reason) if is_rejection => EffectError::Rejected(failure::spell(&reason)),
-        CallError::Rejected(reason) if reason.refusal() == Some(RejectReason::Invalid) => {
+        CallError::Rejected(mut reason) if is_rejection => {
+            reason.maybe_changed |= changes::has_any() == Some(true);
+            EffectError::Rejected(stored::spell_with_doubt(&reason))
+        }
+        CallError::Rejected(reason) if reason.rejection() == Some(RejectReason::Invalid) => {
             EffectError::Fatal(reason.text)
         }
         CallError::Rejected(reason) | CallError::WorkerFailed(reason) => {

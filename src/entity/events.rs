@@ -99,7 +99,10 @@ impl<E: EntityEvents> EntityRef<E> {
                 Watched::Missed { id } => Ok(Watched::Missed { id }),
                 Watched::Event { id, event } => {
                     decode(&event, Encoding::Named).map(|event| Watched::Event { id, event }).map_err(|err| {
-                        Error::refused(format!("the event {id} of {} cannot be read: {err}", E::KIND))
+                        Error::runtime_rejection(format!(
+                            "the event {id} of {} cannot be read: {err}",
+                            E::KIND
+                        ))
                     })
                 }
             }
@@ -133,7 +136,7 @@ impl<E: EntityEvents> EntityRef<E> {
     where
         E: EntityAsyncQuery<M>,
     {
-        let (body, _) = self.address.envelope(E::KIND, &message)?;
+        let body = self.address.envelope(E::KIND, &message)?;
         let node = &self.address.node;
         let key = self.key().as_bytes();
         drop(message);

@@ -21,7 +21,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::effects::EMIT;
 use tumen_core::entities::projections::{BATCH_MAX, ProjectionInfo};
 use tumen_core::entities::requests::Envelope;
-use tumen_core::partitions::reject_reason::{RejectReason, refused};
+use tumen_core::partitions::reject_reason::{RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, handler_of, read_message};
@@ -69,7 +69,7 @@ fn respond_to_query<E: EntityAsyncQuery<M>, M: Message>(entity: &E, body: &[u8])
     match entity.answer(read_message::<M>(body)?).now_or_never() {
         Some(Ok(reply)) => reply_to(M::name(), encode_named(&reply)),
         Some(Err(reason)) => Err(reason.into_call_error()),
-        None => Err(refused(WAITING_QUERY)),
+        None => Err(runtime_rejection(WAITING_QUERY)),
     }
 }
 
@@ -450,7 +450,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                 };
                 match find_message(&messages.handlers, message) {
                     Some(entry) => entry.handler.get::<RunHandler<E>>()(state, cx, body),
-                    None => ready(Err(refused(format!(
+                    None => ready(Err(runtime_rejection(format!(
                         "this version lacks the method of {name}; nothing changed; add it again"
                     ))))
                     .boxed(),

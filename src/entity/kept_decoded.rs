@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tumen_actors::entities::DecodedStates;
 use tumen_core::encoding;
 use tumen_core::entities::EntityRecord;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::Reply;
 
 use super::state;
@@ -45,7 +45,7 @@ pub(super) fn respond_from_copy<E: Entity + Sync>(
     if let Err(panic) = checked {
         resume_unwind(panic);
     }
-    Err(refused(format!(
+    Err(runtime_rejection(format!(
         "a query has changed the state of {:?}, which queries share; nothing was stored; remove `keep_decoded` from {}",
         record.id(),
         E::KIND

@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use tumen_core::Kind;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::request::MessageId;
 
@@ -125,16 +124,6 @@ impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
             return Err(Error::invalid(not_set(
                 "its name and parameters are too long; keep large values in the state".into(),
             )));
-        }
-
-        // An older node would pass it to `on_reminder`. This feature came with the same version.
-        if let Some(snapshot) = cx.node_handle().snapshot()
-            && let Some(older) = snapshot.servers().find(|member| !member.info.has(Feature::Singletons))
-        {
-            return Err(Error::refused(not_set(format!(
-                "that needs tumen 0.1.7 on all nodes; upgrade {} first",
-                older.name()
-            ))));
         }
 
         cx.set_reminder(&stored, delay, repeats, &|| {

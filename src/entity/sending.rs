@@ -107,9 +107,9 @@ impl Outgoing {
     ) -> Result<Self> {
         node.entity_client().check_entity(kind, key)?;
         let name = message.message_type().name;
-        let id = node.message_sender().message_address(name, Encoding::Named).id;
+        let id = node.message_sender().message_id(name, Encoding::Named);
         if node.entity_client().entity_kinds().get(kind).is_ok_and(|own| !own.code.handles(id)) {
-            return Err(Error::refused(format!(
+            return Err(Error::runtime_rejection(format!(
                 "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"
             )));
         }
@@ -154,7 +154,7 @@ impl Returned {
     /// Returns the error that a caller would have received. You can convert it into your
     /// [`typed_error`](crate::typed_error).
     pub fn error(&self) -> Error {
-        CallError::Rejected(self.rejection()).into()
+        Error::from(CallError::Rejected(self.rejection())).into_incomplete()
     }
 
     /// Returns the text of the rejection.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 use tumen_actors::table::Table;
-use tumen_core::encoding::{self, Container, Encoding, Place, PlaceOutcome, Rewrite, rewrite};
+use tumen_core::encoding::{self, Container, Encoding, Rewrite, SeparateOutcome, SeparateValue, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::handlers::origin::holds_origins;
 use tumen_core::entities::watches::events::holds_events;
@@ -154,7 +154,9 @@ fn stored_as_json(copy: EntityCopy) -> Result<Vec<u8>, Error> {
     let record = copy.record.clone();
     match untyped::with_items(copy) {
         Ok(json) => Ok(json.to_string().into_bytes()),
-        Err(err) => Err(Error::refused(format!("the state of {:?} has no JSON form: {err}", record.id()))),
+        Err(err) => {
+            Err(Error::runtime_rejection(format!("the state of {:?} has no JSON form: {err}", record.id())))
+        }
     }
 }
 
@@ -245,7 +247,7 @@ fn decode_or_migrate(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Readi
 }
 
 pub(super) fn unreadable(record: &EntityRecord, err: &ReadStateError) -> CallError {
-    reject_reason::refused(format!(
+    reject_reason::runtime_rejection(format!(
         "the state of {:?} cannot be read: {err}; it stays stored; deploy a version that can read it, or show and \
          delete it with `tumen entity`",
         record.id()
@@ -277,21 +279,14 @@ fn write_with(
     let mut saved = saving.saved;
     saved.items = saving.changed.iter().map(ChangedItems::encode).collect();
     if !saved.collections.is_empty() || stored.is_some_and(EntityRecord::has_collections) {
-        check_collections(&mut saved, scope, stored)?;
+        check_collections(&mut saved, stored)?;
     }
     Ok(saved)
 }
 
 /// Sorts the collections of a state, and checks that they are its own.
-fn check_collections(
-    saved: &mut EncodedState,
-    scope: &EntityScope,
-    stored: Option<&EntityRecord>,
-) -> Result<(), WriteStateError> {
+fn check_collections(saved: &mut EncodedState, stored: Option<&EntityRecord>) -> Result<(), WriteStateError> {
     let EncodedState { bytes, collections, created, .. } = saved;
-    if !created.is_empty() && !scope.log.has_tables() {
-        return Err(WriteStateError::NeedsUpgrade);
-    }
 
     collections.sort_unstable();
     created.sort_unstable();
@@ -340,12 +335,12 @@ fn complete(
     } else {
         None
     };
-    let place = Place {
+    let place = SeparateValue {
         container: Container::State,
         rewrite,
         stored: resolved.as_deref().or(stored),
         was_read: true,
-        outcome: PlaceOutcome::Written(&saved.bytes),
+        outcome: SeparateOutcome::Written(&saved.bytes),
     };
     let completed = seen
         .complete(place, &saved.collections, changed)

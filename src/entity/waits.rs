@@ -54,7 +54,7 @@ impl Waiter {
         mut self,
         message: MethodMessage<E, P>,
     ) -> impl Future<Output = Result<E::Reply>> + Send + use<E, P> {
-        let envelope = self.address.envelope(E::KIND, &message).map(|(envelope, _)| envelope);
+        let envelope = self.address.envelope(E::KIND, &message);
         drop(message);
         self.options = self.address.node.partition_client().declared(E::CALL_DEADLINE, self.options);
         self.send(E::NAME, envelope).map(read_named_reply::<E::Reply>)

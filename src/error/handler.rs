@@ -10,12 +10,11 @@ use serde::Serialize;
 use tumen_actors::caller::changes;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::Invalid;
-use tumen_core::compat::{self, doubt};
-use tumen_core::partitions::failure::{Cause, Failure, Source};
+use tumen_core::partitions::failure::{Cause, Failure, Source, stored};
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, PublicCallError};
 
-use super::{Error, TypedError, sources};
+use super::{Error, TypedError};
 
 /// The codes of transient errors. The caller of a handler that returns one receives the same code.
 const UNAVAILABLE: [&str; 21] = [
@@ -87,7 +86,7 @@ impl HandlerError {
     /// True if tumen has seen no change, and the same request may succeed later.
     pub(crate) const fn is_unavailable(&self) -> bool {
         let CallError::Rejected(failure) = &self.error else { return false };
-        !failure.maybe_changed && matches!(failure.refusal(), Some(RejectReason::Unavailable))
+        !failure.maybe_changed && matches!(failure.rejection(), Some(RejectReason::Unavailable))
     }
 }
 
@@ -117,11 +116,11 @@ impl Error {
     pub fn rejection(&self) -> Option<String> {
         match self {
             Self::Call(PublicCallError::Rejected(text)) => {
-                let failure = compat::failure::read(text);
-                Some(if doubt::is_in(text) && failure.refusal().is_some() {
+                let failure = text.failure();
+                Some(if failure.is_in_doubt() && failure.rejection().is_some() {
                     failure.reason().to_owned()
                 } else {
-                    TypedError::readable(&failure)
+                    TypedError::readable(failure)
                 })
             }
             Self::Typed(typed) => Some(typed.to_string()),
@@ -134,7 +133,7 @@ impl Error {
 
     /// True if the request ran before, and a deletion has erased its reply.
     pub(crate) fn is_reply_erased(&self) -> bool {
-        matches!(self, Self::Call(PublicCallError::WorkerFailed(text)) if compat::failure::read(text).cause == Cause::ReplyErased)
+        matches!(self, Self::Call(PublicCallError::WorkerFailed(text)) if text.failure().cause == Cause::ReplyErased)
     }
 
     /// Creates the rejection of a message before the application's code has run. The caller receives it unchanged.
@@ -150,7 +149,7 @@ impl Error {
     /// Creates a transient rejection, with one of the codes in `UNAVAILABLE`.
     #[cold]
     pub(crate) fn passing(code: &str, reason: String) -> Self {
-        let mut failure = Failure::new(Cause::Refused(RejectReason::Unavailable), reason);
+        let mut failure = Failure::new(Cause::RuntimeRejection(RejectReason::Unavailable), reason);
         failure.source = Some(Source { code: code.to_owned(), actor: None });
         CallError::Rejected(failure).into()
     }
@@ -161,7 +160,6 @@ impl Error {
     /// handler, it would send the outer message again, although the handler has carried out a part of it.
     #[cold]
     pub(crate) fn into_call_error(self) -> CallError {
-        let details = sources::take(&self);
         let mut error = match self {
             Self::Typed(typed) => return CallError::Rejected(typed.to_failure()),
             Self::Handler(handler) => handler.error,
@@ -176,12 +174,11 @@ impl Error {
 
         // These causes describe the handler's own call, and not its caller's.
         if let CallError::Rejected(failure) | CallError::WorkerFailed(failure) = &mut error {
-            failure.details = details;
             match failure.cause {
-                Cause::Refused(rejection) if rejection.is_about_request() => {
-                    failure.cause = Cause::Refused(RejectReason::Other);
+                Cause::RuntimeRejection(rejection) if rejection.is_about_request() => {
+                    failure.cause = Cause::RuntimeRejection(RejectReason::Other);
                 }
-                Cause::Typed => *failure = compat::failure::spell(failure).into(),
+                Cause::Typed => *failure = stored::spell(failure).into(),
                 _ => {}
             }
         }
@@ -203,16 +200,19 @@ impl Error {
             .filter(|call| call.code == code || is_runtime_rejection && call.code == "rejected");
         let actor = call.and_then(|call| call.actor);
 
-        let is_unchanged = is_runtime_rejection || self.changed() == Some(false);
-        let cause = if is_unchanged { Cause::Refused(self.as_reject_reason()) } else { Cause::Plain };
+        let is_unchanged = is_runtime_rejection || self.reported_change() == Some(false);
+        let cause =
+            if is_unchanged { Cause::RuntimeRejection(self.as_reject_reason()) } else { Cause::Plain };
         let mut failure = match self {
             Self::BacklogFull(text) | Self::NodeFull(text) | Self::NotRunning(text) => {
-                Failure::new(cause, text)
+                Failure::new(cause, text.as_str())
             }
             other => Failure::new(cause, other.to_string()),
         };
-        failure.maybe_unseen = is_unchanged && self.changed().is_none();
-        if actor.is_some() || !matches!(cause, Cause::Refused(RejectReason::Invalid | RejectReason::Other)) {
+        failure.maybe_unseen = is_unchanged && self.reported_change().is_none();
+        if actor.is_some()
+            || !matches!(cause, Cause::RuntimeRejection(RejectReason::Invalid | RejectReason::Other))
+        {
             failure.source = Some(Source { code: code.to_owned(), actor });
         }
         if is_unchanged { CallError::Rejected(failure) } else { CallError::WorkerFailed(failure) }
@@ -235,11 +235,7 @@ impl Error {
             _ => return RejectReason::Other,
         };
         // These three can be stored only with the runtime's own texts.
-        if compat::failure::read(text).refusal() == Some(rejection) {
-            rejection
-        } else {
-            RejectReason::Unavailable
-        }
+        if stored::read(text).rejection() == Some(rejection) { rejection } else { RejectReason::Unavailable }
     }
 }
 
@@ -251,12 +247,13 @@ impl From<CallError> for Error {
             return Self::Typed(Box::new(typed));
         }
 
-        sources::forget();
         let text = || {
             let text = if failure.maybe_unseen { failure.reason() } else { &failure.text };
-            doubt::with(text.to_owned(), failure.maybe_unseen)
+            let mut text = Failure::new(failure.cause, text);
+            text.maybe_unseen = failure.maybe_unseen;
+            text.into()
         };
-        match failure.refusal() {
+        match failure.rejection() {
             _ if failure.has_failed_halfway() => {}
             Some(RejectReason::NoSuchEntity) if !failure.maybe_changed => return Self::NoSuchEntity,
             Some(RejectReason::KeysFull) if !failure.maybe_changed => return Self::KeysFull,

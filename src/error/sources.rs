@@ -1,12 +1,10 @@
 //! The [sources](std::error::Error::source) of an application's error that `?` has passed on. They are for operators: a
 //! database's reason may quote a row or a statement, so no caller receives them.
-//!
-//! The error's released variant has only a text. Its sources wait on the thread until the runtime takes that error.
 
 use std::any::Any;
-use std::cell::Cell;
 use std::error::Error as StdError;
 
+use tumen_core::partitions::failure::{Cause, Failure};
 use tumen_core::partitions::public_error::CallError;
 
 use super::Error;
@@ -16,44 +14,21 @@ const COUNT_MAX: usize = 8;
 /// Length at which their text is truncated, in bytes.
 const LEN_MAX: usize = 1024;
 
-thread_local! {
-    static NEWEST: Cell<Option<Box<Noted>>> = const { Cell::new(None) };
-}
-
-struct Noted {
-    /// Of the error's text. Different errors of one library often have the same text.
-    address: usize,
-    text: String,
-    sources: String,
-}
-
-/// Creates an [`Error::failed`] with this text, and notes the sources of `error`.
+/// Creates an [`Error::failed`] with this text, and the sources of `error`.
 pub(crate) fn failed(text: &str, error: &(impl StdError + ?Sized)) -> Error {
-    let failed = Error::failed(text);
-    let sources = describe(text, error.source());
-    if let Some(text) = text_of(&failed)
-        && !sources.is_empty()
-    {
-        NEWEST.set(Some(Box::new(Noted { address: text.as_ptr().addr(), text: text.to_owned(), sources })));
-    }
-    failed
+    let mut failure = Failure::new(Cause::Plain, text);
+    failure.details = Some(describe(text, error.source())).filter(|sources| !sources.is_empty());
+    Error::Call(CallError::WorkerFailed(failure.into()))
 }
 
-/// Another failure is being created. It may get the address of one that the application has dropped.
-pub(super) fn forget() {
-    NEWEST.take();
-}
-
-/// Returns the sources of this error, if it is the thread's newest failure.
-pub(super) fn take(error: &Error) -> Option<String> {
-    let text = text_of(error)?;
-    let noted = NEWEST.take()?;
-    (noted.address == text.as_ptr().addr() && noted.text == text).then_some(noted.sources)
+fn sources_of(error: &Error) -> Option<&str> {
+    let Error::Call(CallError::WorkerFailed(text)) = error else { return None };
+    text.failure().details.as_deref()
 }
 
 /// Logs the sources of a failed start or task. Its own text reaches callers, so it can't include them.
 pub(crate) fn log(error: &Error, what: &str) {
-    if let Some(sources) = take(error) {
+    if let Some(sources) = sources_of(error) {
         tracing::warn!(%error, sources, "{what} failed");
     }
 }
@@ -66,7 +41,7 @@ pub(crate) fn own_text(error: &Error) -> String {
 /// Returns the text of any error for operators, with its causes if its type offers them.
 pub(crate) fn with_causes(error: &dyn Any, text: String) -> String {
     let (text, causes) = if let Some(own) = error.downcast_ref::<Error>() {
-        (own_text(own), take(own).unwrap_or_default())
+        (own_text(own), sources_of(own).unwrap_or_default().to_owned())
     } else {
         let causes = describe(&text, as_std_error(error).and_then(StdError::source));
         (text, causes)

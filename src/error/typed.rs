@@ -27,6 +27,9 @@ pub struct TypedError {
     value: Box<RawValue>,
     #[serde(skip)]
     pub(super) maybe_changed: bool,
+    /// See [`Error::into_incomplete`].
+    #[serde(skip)]
+    pub(super) is_incomplete: bool,
 }
 
 impl TypedError {
@@ -98,6 +101,7 @@ impl Error {
                     status,
                     value,
                     maybe_changed: false,
+                    is_incomplete: false,
                 }));
             }
             Ok(_) => format!("its JSON has more than {LEN_MAX} bytes"),

@@ -24,15 +24,13 @@
 mod consistent_snapshots;
 mod keys;
 // Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
-pub mod lost_rows;
+pub(crate) mod lost_rows;
 pub(crate) mod one_entity;
 mod records;
 pub(crate) mod restore;
 mod restoring;
 // Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
-pub mod salvage;
+pub(crate) mod salvage;
 mod selection;
 mod settings;
 pub(crate) mod state;
@@ -57,7 +55,6 @@ use tumen_actors::codec::STATE_LEN_MAX;
 use tumen_core::backup::KeyOrder;
 use tumen_core::cluster::backup::restore::{Clear, Note, Stage};
 use tumen_core::cluster::deploys::programs::Programs;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::{GroupId, Kind, PartitionId};
 
@@ -72,7 +69,8 @@ use super::requests::query;
 use super::workers::calls::segment;
 
 use super::shapes::{
-    self, BackupCut, Cleared, CompleteBackup, EndOfRecords, ErrorBody, Gaps, KeptByKind, LastBackup, Restored,
+    self, Cleared, CompleteBackup, ConsistentSnapshot, EndOfRecords, ErrorBody, Gaps, KeptByKind, LastBackup,
+    Restored,
 };
 use crate::error::{Error, Result};
 use crate::state::{Octets, user_partition};
@@ -130,12 +128,13 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     };
 
     let unregistered = app.node.backups().unregistered_kinds().await;
+    // The command of 0.1.14 reads these.
     let support = shapes::RestoreSupport {
-        can_replace: can_replace(&app),
-        has_cuts: app.node.cuts().are_possible(),
-        can_restore_entity: app.node.backups().can_restore_entity(),
-        has_message_ids: app.node.backups().can_restore_entity(),
-        has_present_effect_ids: snapshot.all_have(Feature::SafeRestores),
+        can_replace: true,
+        has_cuts: true,
+        can_restore_entity: true,
+        has_message_ids: true,
+        has_present_effect_ids: true,
     };
     let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
     Ok(Json(Contents {
@@ -149,11 +148,6 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     }))
 }
 
-/// Returns whether all members can read the log entries of a [`Clear`].
-fn can_replace(app: &AppState) -> bool {
-    app.node.snapshot().is_some_and(|snapshot| snapshot.has_tables() && snapshot.all_have(Feature::Repairs))
-}
-
 pub(super) async fn stored_example(
     State(app): State<AppState>,
     kind: Result<Path<String>, PathRejection>,
@@ -165,7 +159,7 @@ pub(super) async fn stored_example(
     let found = app.node.backups().any_part(&kind, &partitions).await?;
     let mut example = found.map(|part| text_of(&part.key));
     if example.is_none() && kind.as_str() == WORKER_KIND {
-        let backlogs = app.node.message_snapshots().backlogs_when_served(&partitions).await?;
+        let backlogs = app.node.restored_messages().backlogs_when_served(&partitions).await?;
         example = backlogs
             .iter()
             .any(|it| it.waiting + it.delayed + it.dead > 0)
@@ -177,32 +171,22 @@ pub(super) async fn stored_example(
 pub(super) async fn take_consistent_snapshot(
     State(app): State<AppState>,
     uri: Uri,
-) -> Result<Json<BackupCut>, ErrorResponse> {
+) -> Result<Json<ConsistentSnapshot>, ErrorResponse> {
     app.node.partition_client().check_not_restoring()?;
     let without = parse_partitions(&app.node, &query::text(&uri, "without")?.unwrap_or_default())?;
-    let is_one_moment = app.node.cuts().are_possible();
-    let mut places =
-        if is_one_moment { app.node.cuts().places() } else { Selection::All.of_users(&app.node) };
+    let mut places = app.node.consistent_snapshots().places();
     places.retain(|place| !without.contains(place));
 
-    let cut = if is_one_moment {
-        Some(app.node.cuts().take(&places).await?)
-    } else {
-        app.node.message_snapshots().take_consistent_snapshot(&places).await?
-    };
-    Ok(Json(BackupCut { cut, is_one_moment }))
+    let snapshot_id = app.node.consistent_snapshots().take(&places).await?;
+    Ok(Json(ConsistentSnapshot { cut: Some(snapshot_id), is_one_moment: true }))
 }
 
 pub(super) async fn keep_consistent_snapshot(
     State(app): State<AppState>,
     uri: Uri,
 ) -> Result<StatusCode, ErrorResponse> {
-    let cut = cut_id(&segment(&uri, 2)?)?;
-    if app.node.cuts().are_possible() {
-        app.node.cuts().keep(cut).await;
-    } else {
-        app.node.message_snapshots().keep_consistent_snapshot(cut).await;
-    }
+    let snapshot_id = snapshot_id(&segment(&uri, 2)?)?;
+    app.node.consistent_snapshots().keep(snapshot_id).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -210,12 +194,8 @@ pub(super) async fn end_consistent_snapshot(
     State(app): State<AppState>,
     uri: Uri,
 ) -> Result<StatusCode, ErrorResponse> {
-    let cut = cut_id(&segment(&uri, 2)?)?;
-    if app.node.cuts().are_possible() {
-        app.node.cuts().end(cut).await;
-    } else {
-        app.node.message_snapshots().end_consistent_snapshot(cut).await;
-    }
+    let snapshot_id = snapshot_id(&segment(&uri, 2)?)?;
+    app.node.consistent_snapshots().end(snapshot_id).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -247,9 +227,8 @@ pub(super) async fn note_backup(
 
 pub(super) async fn drop_keys(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let id = restore::require_writing(&app, &uri)?;
-    restore::require_consistent_snapshots(&app)?;
     let selection = Selection::of(&app.node, &uri)?;
-    let mut partitions = app.node.cuts().places();
+    let mut partitions = app.node.consistent_snapshots().places();
     partitions.retain(|place| place.group == GroupId::Users && selection.has(*place));
 
     let orders = partitions.into_iter().map(|partition| (partition, KeyOrder::Clear(id)));
@@ -268,7 +247,6 @@ pub(super) async fn restore_keys(
 ) -> Result<Json<Restored>, ErrorResponse> {
     let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
     restore::check_piece(&app, &uri, Stage::Data)?;
-    restore::require_consistent_snapshots(&app)?;
     let written = keys::write(&app.node, &lines, &Selection::of(&app.node, &uri)?).await?;
     Ok(Json(Restored { written, ..Restored::default() }))
 }
@@ -277,7 +255,7 @@ pub(super) async fn read_keys(state: State<AppState>, uri: Uri) -> Result<Respon
     read_subject(state, Ok(Path("keys".to_owned())), uri).await
 }
 
-fn cut_id(text: &str) -> Result<u64, ErrorResponse> {
+fn snapshot_id(text: &str) -> Result<u64, ErrorResponse> {
     text.parse()
         .map_err(|_| ErrorResponse::bad_request("a cut has the number that POST /backup/cuts returned"))
 }
@@ -289,7 +267,7 @@ pub(super) async fn drop_messages(
     restore::require_writing(&app, &uri)?;
     let partitions = Selection::of(&app.node, &uri)?.of_users(&app.node);
     app.node
-        .message_snapshots()
+        .restored_messages()
         .drop_messages(partitions)
         .await
         .map_err(|err| ErrorResponse::from(err).after_partial_change())?;
@@ -304,12 +282,7 @@ pub(super) async fn read_kind(
     let Path((kind, partition)) = path.map_err(|err| ErrorResponse::bad_request(err.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let partition = user_partition(&app.node, &partition)?;
-    let subject = match query::text(&uri, "cut")?.as_deref().map(cut_id).transpose()? {
-        Some(cut) if kind.as_str() == WORKER_KIND && !app.node.cuts().are_possible() => {
-            RecordScope::Messages(cut, partition.id)
-        }
-        _ => RecordScope::Worker(kind, partition.id),
-    };
+    let subject = RecordScope::Worker(kind, partition.id);
     app.node.partition_client().check_not_restoring()?;
     stream_records(Source::new(app, subject, &uri)?).await
 }
@@ -366,9 +339,6 @@ pub(super) async fn restore_state(
 fn target<'a>(app: &'a AppState, kind: Kind, uri: &Uri) -> Result<Target<'a>, ErrorResponse> {
     restore::check_piece(app, uri, Stage::Data)?;
     let forgets_keys = query::flag(uri, "forget_keys")?;
-    if forgets_keys {
-        restore::require_consistent_snapshots(app)?;
-    }
     Ok(Target {
         forgets_keys,
         node: &app.node,
@@ -391,10 +361,6 @@ pub(super) async fn clear_kind(
         ErrorResponse::bad_request(format!("the body is invalid ({err}); send {{}}, and then each response"))
     })?;
     let clear = Clear { restore: restore::require_writing(&app, &uri)?, after: after.unwrap_or_default().0 };
-    if !can_replace(&app) {
-        let message = "deleting data for a restore needs 0.1.6 on all nodes, and the present data format; upgrade first";
-        return Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message));
-    }
     let last = app.node.backups().clear_parts(&kind, partition, &clear).await?;
     Ok(Json(Cleared { after: (!last.is_empty()).then_some(Octets(last)) }))
 }
@@ -439,7 +405,7 @@ fn find_kind(app: &AppState, name: &str) -> Result<Kind, ErrorResponse> {
         Some((kind, true)) => Ok(kind.clone()),
         Some((kind, false)) => {
             let message = format!(
-                "workers of the kind {kind} cannot be backed up; implement tumen::Backup for them and register them with .backs_up()"
+                "workers of the kind {kind} cannot be backed up; implement tumen::worker::Backup for them and register them with .backs_up()"
             );
             Err(ErrorResponse::new(StatusCode::UNPROCESSABLE_ENTITY, "no_backup", message))
         }
@@ -470,12 +436,12 @@ struct Source {
 
 impl Source {
     fn new(app: AppState, subject: RecordScope, uri: &Uri) -> Result<Self, ErrorResponse> {
-        let cut = query::text(uri, "cut")?.as_deref().map(cut_id).transpose()?;
+        let snapshot_id = query::text(uri, "cut")?.as_deref().map(snapshot_id).transpose()?;
         let without = parse_partitions(&app.node, &query::text(uri, "without")?.unwrap_or_default())?;
         Ok(Self {
             app,
             subject,
-            cut,
+            cut: snapshot_id,
             without: without.into_iter().collect(),
             accepts_gaps: query::flag(uri, "gaps")?,
         })
@@ -483,9 +449,11 @@ impl Source {
 
     /// Reads a page, and adds the line about its gaps. A client that expects none would take its backup for complete.
     async fn read_page(&self, after: Bytes) -> Result<Page> {
-        let Self { app, subject, cut, without, accepts_gaps } = self;
-        let mut page = match cut {
-            Some(cut) => consistent_snapshots::read_page(&app.node, *cut, without, subject, after).await?,
+        let Self { app, subject, cut: snapshot_id, without, accepts_gaps } = self;
+        let mut page = match snapshot_id {
+            Some(snapshot_id) => {
+                consistent_snapshots::read_page(&app.node, *snapshot_id, without, subject, after).await?
+            }
             None => Page::read(&app.node, subject, after).await?,
         };
         let missing = std::mem::take(&mut page.missing);

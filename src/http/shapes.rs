@@ -53,7 +53,7 @@ pub use crate::reports::storage::{ClusterStorage, NodeStorage, ResourceRoom};
 pub use crate::reports::views::{NodeView, NodeViews, RecentCalls};
 pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
-    BackupContents, BackupCut, BackupKind, BackupSettings, BeginRestore, Cleared, CompleteBackup,
+    BackupContents, BackupKind, BackupSettings, BeginRestore, Cleared, CompleteBackup, ConsistentSnapshot,
     EndOfRecords, KeptByKind, LastBackup, RestoreMissing, RestoreStage, RestoreStatus, RestoreSupport,
     Restored, UnfinishedRestore, UnregisteredKinds,
 };
@@ -91,10 +91,6 @@ pub use recovery::{Recover, Recovered, Recovery, RemainingPartition};
 pub use tumen_core::partitions::invariants::Report as Invariants;
 /// The result of comparing a replica with the primary.
 pub use tumen_core::partitions::replica_check::Verdict;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RequestStats`")]
-pub type Ledger = RequestStats;
 
 /// A partition. Response to `GET /partitions/{id}` and `GET /partitions/key?key=K`, and element of [`Partitions`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -113,7 +113,7 @@ impl Admin<'_> {
             ready: partitions.saturating_sub(findings.unready),
             indexed: findings.indexed,
             entities: findings.entities,
-            reason: findings.refusal(),
+            reason: findings.rejection(),
             failed: findings.failed.into_iter().map(|(key, error)| FailedEntity { key, error }).collect(),
         }
     }

@@ -150,7 +150,7 @@ impl Request {
     }
 
     fn envelope(&self, found: &FoundRow, query: &EncodedQuery, reply_len_max: usize) -> Bytes {
-        let message = self.node.message_sender().message_address(query.name, Encoding::Named).id;
+        let message = self.node.message_sender().message_id(query.name, Encoding::Named);
         let value = &found.row[..found.row.len() - found.key.len()];
         let found_by = FoundBy { index: self.index.fingerprint, value, reply_len_max: reply_len_max as u32 };
 

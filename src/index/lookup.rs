@@ -257,7 +257,7 @@ impl Request {
 
         let client = &self.node.inquiries().indexes;
         let findings = client.find(&Find { index, range, wanted }, client.call_deadline()).await?;
-        match findings.refusal() {
+        match findings.rejection() {
             Some(reason) => Err(self.not_ready(&reason)),
             None => Ok(findings),
         }

@@ -4,15 +4,8 @@ use std::fmt;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
-use tumen_core::sorting::SharedSort;
 
 use super::LogError;
-
-/// The previous and the present path of each module that writes logs and has moved. A directive for a previous path, or for a
-/// prefix of it, applies to the present path too.
-fn moved_modules() -> impl Iterator<Item = (&'static str, &'static str)> {
-    include_str!("moved_modules.txt").lines().filter_map(|line| line.split_once(' '))
-}
 
 /// Directives in the syntax of `RUST_LOG`, at most one per target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,34 +56,8 @@ impl Directives {
     pub(super) fn parse(&self) -> Result<EnvFilter, LogError> {
         let text = self.to_string();
         EnvFilter::builder()
-            .parse(self.with_moved_modules().to_string())
+            .parse(&text)
             .map_err(|err| LogError::Filter(format!("{text:?} is not a valid log filter: {err}")))
-    }
-
-    fn with_moved_modules(&self) -> Self {
-        let mut all = self.clone();
-        // The most specific directive comes last, and so replaces the others.
-        let mut sorted: Vec<&Directive> = self.0.iter().collect();
-        sorted.shared_sort_by_key(|directive| directive.target.len());
-        for Directive { target, text } in sorted {
-            for (previous, present) in moved_modules() {
-                let Some(rest) =
-                    target.strip_prefix(previous).or_else(|| previous.starts_with(target).then_some(""))
-                else {
-                    continue;
-                };
-                let moved = format!("{present}{rest}");
-                // A directive that names only the present path takes precedence over one that is derived.
-                let is_named = self
-                    .0
-                    .iter()
-                    .any(|it| moved.starts_with(&it.target) && !previous.starts_with(&it.target));
-                if !is_named && !moved.starts_with(target) {
-                    all.put(Directive { text: text.replacen(target, &moved, 1), target: moved });
-                }
-            }
-        }
-        all
     }
 }
 
@@ -132,18 +99,6 @@ mod tests {
         assert!(one.parse().is_ok());
         let span = started.with("tumen[request{key=\"a\"}]=debug").unwrap();
         assert!(span.parse().is_ok(), "{span}");
-    }
-
-    #[test]
-    fn previous_paths_reach_the_modules_that_have_moved() {
-        let applied = |text| Directives::read(text).with_moved_modules().to_string();
-        assert_eq!(applied("info,tumen=debug"), "info,tumen=debug");
-        let store = applied("tumen_actors::partitions::replication::store=trace");
-        assert!(store.contains(",tumen_actors::replication::store=trace"), "{store}");
-        let arbiter = applied("tumen_actors::node::arbitration=debug");
-        assert!(arbiter.contains(",tumen_actors::node::arbiter::arbitration=debug"), "{arbiter}");
-        let both = applied("tumen_actors::partitions=trace,tumen_actors::replication=off");
-        assert!(both.contains("tumen_actors::calls=trace") && !both.contains("replication=trace"), "{both}");
     }
 
     #[test]

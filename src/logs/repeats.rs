@@ -213,8 +213,8 @@ mod tests {
             assert_eq!((count("does not answer"), count("no failure"), count("unreachable")), (2, 10, 1));
 
             (0..100).for_each(|port| tracing::warn!(port, "refused"));
-            let refused = std::mem::take(&mut *written.lock()).len();
-            assert_eq!(refused, PER_CALLSITE_MAX + 1, "a flood from one place is one failure");
+            let rejected = std::mem::take(&mut *written.lock()).len();
+            assert_eq!(rejected, PER_CALLSITE_MAX + 1, "a flood from one place is one failure");
 
             let last = Instant::now();
             assert_eq!(tracked.take_due(last), [], "it may go on");

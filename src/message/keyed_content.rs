@@ -21,9 +21,9 @@ impl KeyedContent {
     /// Reads the content of a message to an entity.
     pub(crate) fn for_entity(message: &dyn NamedMessage) -> Result<Box<Self>> {
         let name = message.message_type().name;
-        let content = message
-            .content()
-            .map_err(|err| Error::refused(format!("the message {name:?} cannot be encoded: {err}")))?;
+        let content = message.content().map_err(|err| {
+            Error::runtime_rejection(format!("the message {name:?} cannot be encoded: {err}"))
+        })?;
         Ok(Box::new(Self { name, content, source: None, positional: None }))
     }
 

@@ -7,11 +7,13 @@ use std::ops::Deref;
 use std::task::Poll;
 
 use futures_util::TryFutureExt;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::message::Returns;
 use crate::error::{Error, Result, sources};
 use crate::json::{ErrorSchema, schema_of};
+use tumen_actors::caller::changes::{self, Outside};
 
 /// The error type of an actor's method: either [`Error`], or an enum with
 /// [`typed_error`](crate::typed_error).
@@ -39,6 +41,19 @@ impl MethodError for Error {
 /// Returns [`MethodError::SCHEMA`] for an enum.
 pub const fn error_schema<E: DeserializeOwned>(name: &'static str) -> ErrorSchema {
     Some((name, schema_of::<E>))
+}
+
+/// Turns a variant of a typed error into an [`Error`].
+///
+/// A variant has no place for [`Error::changed`]. A running handler knows what its calls have changed. Anywhere else,
+/// the variant may be the rejection of a handler that had changed another actor.
+pub fn from_variant(name: &str, status: u16, variant: &(impl Serialize + Display)) -> Error {
+    let error = Error::typed(name, status, variant);
+    if changes::outside().is_some_and(|outside| outside <= Outside::Unseen) {
+        error
+    } else {
+        error.into_incomplete()
+    }
 }
 
 /// Returns the value of a typed error with this name.

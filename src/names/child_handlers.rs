@@ -152,7 +152,7 @@ async fn start_child<C: Child>(
     let child = C::start(args, &mut cx).await.inspect_err(|err| sources::log(err, "start of a child"));
     let child = child.map_err(|err| match err {
         Error::Ignore => FactoryError::Ignored,
-        err if err.is_passing() => FactoryError::Refused(err.to_string()),
+        err if err.is_passing() => FactoryError::Rejected(err.to_string()),
         err => FactoryError::Failed(err.to_string()),
     })?;
     match cx.take_requested_end() {

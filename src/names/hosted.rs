@@ -294,11 +294,9 @@ impl<M: Message> RemoteRef<M> {
         node.partition_client().inherit(&mut options)?;
         let deadline = Deadline::after(options.within);
         let encoding = encoded.encoding();
-        let call = |id, body| {
-            let (id, body) = node.runtime().router().with_chain(&call_chain::without_actors(), id, body);
-            node.names().call_actor(&self.address, id, body, deadline)
-        };
-        let reply = encoded.send_with(node.message_sender(), call, |reply| reply.as_ref().err()).await;
+        let (id, body) =
+            node.runtime().router().with_chain(&call_chain::without_actors(), encoded.id, encoded.body);
+        let reply = node.names().call_actor(&self.address, id, body, deadline).await;
         EncodedMessage::reply(encoding, reply).decode::<M>().explained(node.runtime())
     }
 

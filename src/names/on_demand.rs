@@ -100,7 +100,9 @@ impl OnDemand {
             self.start(node).await
         };
         timeout(time, start).await.map_err(|_| {
-            Error::NotRunning(format!("{}; the message was not handled; retry later", self.state(node)))
+            Error::NotRunning(
+                format!("{}; the message was not handled; retry later", self.state(node)).into(),
+            )
         })?
     }
 

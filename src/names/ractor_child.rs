@@ -165,7 +165,9 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         }
         match (replied, self.follow_exit(cx)) {
             (Ok(value), _) if has_port => caller.send(value),
-            _ if !is_sent => caller.fail(Error::refused("the actor has ended; nothing changed; retry")),
+            _ if !is_sent => {
+                caller.fail(Error::runtime_rejection("the actor has ended; nothing changed; retry"))
+            }
             (_, Some(Err(reason))) => caller.fail(Error::failed(reason)),
             (Ok(value), _) => caller.send(value),
             (Err(TryRecvError::Closed), _) => caller.fail(Error::failed("the actor dropped the reply port")),

@@ -9,7 +9,6 @@ use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 #[cfg(feature = "testing")]
 use tumen_actors::supervision::Loss;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
 use tumen_core::names::children::saved::Saved;
 use tumen_core::names::registry::directory::{Refused, VALUE_LEN_MAX};
@@ -109,28 +108,22 @@ impl SavedState {
     pub fn get<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         let stored = self.node.names().table().saved_state(&self.name);
         let state = stored.map(|stored| encoding::decode(&stored)).transpose();
-        state.map_err(|err| Error::refused(format!("the saved state of {} cannot be read: {err}", self.name)))
+        state.map_err(|err| {
+            Error::runtime_rejection(format!("the saved state of {} cannot be read: {err}", self.name))
+        })
     }
 
     async fn send(self, encoded: Result<Vec<u8>, encoding::Error>, sequence: u64) -> Result<()> {
-        let state = encoded.map_err(|err| self.refusal(&err.to_string()))?;
+        let state = encoded.map_err(|err| self.rejection(&err.to_string()))?;
         if state.len() > VALUE_LEN_MAX {
             let len = state.len();
-            return Err(self.refusal(&format!(
+            return Err(self.rejection(&format!(
                 "it has {len} bytes, and the limit is {VALUE_LEN_MAX}; keep more in an entity"
             )));
         }
         self.node.partition_client().check_not_restoring()?;
 
         let names = self.node.names();
-        let snapshot = self.node.snapshot();
-        if let Some(older) =
-            snapshot.as_ref().and_then(|it| it.servers().find(|member| !member.info.has(Feature::Singletons)))
-        {
-            return Err(
-                self.refusal(&format!("that needs tumen 0.1.7 on all nodes; upgrade {} first", older.name()))
-            );
-        }
 
         // An instance that has changed sides has another number.
         let own_claim = names.lookup(&self.name).filter(|found| found.holder == self.holder);
@@ -144,7 +137,7 @@ impl SavedState {
         let sent = sent.and_then(|()| self.explore(Loss::Reply));
         match sent {
             Err(NameFailure::Refused(Refused::NotFound(_))) => {
-                Err(self.refusal("this instance has been replaced"))
+                Err(self.rejection("this instance has been replaced"))
             }
             result => Ok(result?),
         }
@@ -160,7 +153,7 @@ impl SavedState {
         Ok(())
     }
 
-    fn refusal(&self, err: &str) -> Error {
-        Error::refused(format!("the state of {} was not saved: {err}", self.name))
+    fn rejection(&self, err: &str) -> Error {
+        Error::runtime_rejection(format!("the state of {} was not saved: {err}", self.name))
     }
 }

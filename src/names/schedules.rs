@@ -20,7 +20,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_actors::calls::body::Input;
 use tumen_actors::task;
 use tumen_core::Kind;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::children::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
@@ -136,7 +135,7 @@ impl<C> ChildContext<C> {
                 ScheduledMessage { handler: handler_of::<C, M>(), limit: M::CONCURRENCY_LIMIT, body };
             self.add_schedule(name, times.into(), message)
         })
-        .map_err(|err| Error::refused(format!("the schedule {name:?} was not set: {err}")))
+        .map_err(|err| Error::runtime_rejection(format!("the schedule {name:?} was not set: {err}")))
     }
 
     /// Cancels a schedule and forgets its last run, even if only a previous instance had set it. Returns whether this
@@ -174,14 +173,6 @@ impl<C> ChildContext<C> {
         // The clock has no say: a child that could start yesterday must start today, and may have a run to make up.
         if times.after(0, 0) == u64::MAX {
             return Err("it would never run".into());
-        }
-
-        // An older node that joins later must not keep the child from starting.
-        if let Some(older) =
-            node.snapshot().and_then(|snapshot| snapshot.members_without(Feature::Trees).pop())
-            && node.names().meta(&key_of(self.name())).is_none()
-        {
-            return Err(format!("schedules need tumen 0.1.6 on all nodes; upgrade {older} first"));
         }
 
         let stored = stored_names(node, &key_of(self.name()));

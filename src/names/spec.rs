@@ -23,7 +23,8 @@ use crate::error::{Error, Result};
 ///
 /// ```
 /// # use std::time::Duration;
-/// use tumen::names::{ChildSpec, PlacementStrategy, Restart};
+/// use tumen::ChildSpec;
+/// use tumen::names::{PlacementStrategy, Restart};
 ///
 /// let spec = ChildSpec::new()
 ///     .restart(Restart::Transient)
@@ -187,8 +188,6 @@ impl ChildSpec {
     /// when the parent starts them again. This child also keeps its own state and schedules if a sibling escalates
     /// without this option. They are deleted when the parent is terminated.
     ///
-    /// A new child with this setting is rejected while any member runs a version before 0.1.9.
-    ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate_keeping_state();
     /// ```
@@ -199,8 +198,7 @@ impl ChildSpec {
     }
 
     /// Chooses how a new [set of shards](crate::Builder::shards_with) maps keys to shards. An existing set
-    /// keeps its mapping, and the health check reports the difference. A set with a non-default mapping runs
-    /// only while all members run at least tumen 0.1.9.
+    /// keeps its mapping, and the health check reports the difference.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().mapping(tumen::shards::Mapping::Consistent);
@@ -242,12 +240,12 @@ impl ChildSpec {
             ));
         }
         if rules != Rules::default() {
-            return Err(Error::refused(
+            return Err(Error::runtime_rejection(
                 "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.spawn_child_with`",
             ));
         }
-        let placing =
-            placing.map_err(|err| Error::refused(format!("the child's placement is invalid: {err}")))?;
+        let placing = placing
+            .map_err(|err| Error::runtime_rejection(format!("the child's placement is invalid: {err}")))?;
 
         let mut spec = Specification::new(kind, args, restart);
         spec.limit = RestartLimit::of(restarts_max, window);
@@ -265,9 +263,9 @@ impl ChildSpec {
 
     /// Returns the same for the kind `C` with these arguments.
     pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Specification, Bytes)> {
-        let kind = kind_of::<C>().map_err(Error::refused)?;
+        let kind = kind_of::<C>().map_err(Error::runtime_rejection)?;
         let args = arguments::write::<C>(args)
-            .map_err(|err| Error::refused(format!("the child's arguments {err}")))?;
+            .map_err(|err| Error::runtime_rejection(format!("the child's arguments {err}")))?;
         self.of(kind, args)
     }
 }

@@ -13,7 +13,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::echo::{CRASH, Echo, Echoed, STOP, Say};
 use super::*;
-use crate::error::{Error, Result};
+use crate::error::{ChildError, Error, Result};
 use crate::message::{Message, encode};
 use crate::node::Application;
 use crate::text::text_of;

@@ -2,7 +2,6 @@
 
 use futures_util::future::BoxFuture;
 use tumen_actors::names::children::trees::{TreeFailure, WantedChild};
-use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::names::Name;
 
 use super::arguments::{keep_stored_args, rewrite};
@@ -95,7 +94,7 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// As [`Topic::await_visible`](crate::topics::Topic::await_visible).
+    /// As [`Topic::await_visible`](crate::Topic::await_visible).
     pub fn await_visible(&self) -> BoxFuture<'static, Result<()>> {
         let node = self.node_handle().clone();
         Box::pin(async move { node.exchange().await_visible(node.config().call_deadline).await })
@@ -123,8 +122,9 @@ impl Node {
 
 pub(crate) fn tree_error(failure: TreeFailure) -> Error {
     match failure {
-        TreeFailure::OlderNodes(older) => AskError::OlderNodes(older).into(),
         TreeFailure::Name(failure) => failure.into(),
-        TreeFailure::TooDeep | TreeFailure::OwnerEnds | TreeFailure::Clearing => Error::refused(failure),
+        TreeFailure::TooDeep | TreeFailure::OwnerEnds | TreeFailure::Clearing => {
+            Error::runtime_rejection(failure)
+        }
     }
 }

@@ -2,30 +2,29 @@
 //!
 //! rustdoc lists the methods in the order of these modules.
 
-pub(super) mod topics;
+pub(crate) mod topics;
 
-pub(super) mod names;
+pub(crate) mod names;
 
-pub(super) mod name_events;
+pub(crate) mod name_events;
 
 // Shared values and events.
-pub(super) mod configuration;
-pub(super) mod event_record;
-pub(super) mod subscriptions;
+pub(crate) mod configuration;
+pub(crate) mod subscriptions;
 
 // Running a cluster.
-pub(super) mod admin;
-pub(super) mod cluster;
+pub(crate) mod admin;
+pub(crate) mod cluster;
 mod draining;
 mod jobs;
 mod margin;
 mod partitions;
-pub(super) mod replicas;
-pub(super) mod settings;
+pub(crate) mod replicas;
+pub(crate) mod settings;
 mod shards;
-pub(super) mod signals;
+pub(crate) mod signals;
 mod supervision;
-pub(super) mod worker_registry;
+pub(crate) mod worker_registry;
 
 mod balance;
 mod limits;
@@ -33,5 +32,5 @@ mod limits;
 // Repairs.
 mod kinds;
 mod losses;
-pub(super) mod message_check;
-pub(super) mod messages;
+pub(crate) mod message_check;
+pub(crate) mod messages;

@@ -8,7 +8,6 @@ use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
 use tumen_actors::opaque::Opaque;
 use tumen_core::cluster::deploys::release::Release;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::partitions::request::MessageId;
 
 use super::handle::{Inner, Node};
@@ -35,9 +34,6 @@ pub(crate) struct Application {
     pub(crate) limited: Vec<(&'static str, Option<&'static str>)>,
     /// The limits that a method names, and not only effects.
     pub(crate) limits_of_methods: Vec<&'static str>,
-    /// True if the node sends messages as it would in a cluster with members that have no movable ids, for a test.
-    pub(crate) always_sends_paths: bool,
-    pub(crate) hidden_feature: Option<Feature>,
     /// The release that the node announces.
     pub(crate) release: Release,
     pub(crate) providers: Providers,
@@ -68,8 +64,6 @@ impl Application {
             limits: Vec::new(),
             limited: Vec::new(),
             limits_of_methods: Vec::new(),
-            always_sends_paths: false,
-            hidden_feature: None,
             release: Release::CURRENT,
             providers: Providers::new(),
             runs_handlers_twice: false,

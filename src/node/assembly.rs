@@ -13,7 +13,7 @@ use tumen_actors::task;
 use tumen_core::Kind;
 
 use super::application::NodeCell;
-use super::backup::consistent_snapshots::Cuts;
+use super::backup::consistent_snapshots::ConsistentSnapshots;
 use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
@@ -64,9 +64,9 @@ use super::topics::topic::ExchangeGate;
 use super::workers::calls::WorkerClient;
 use super::workers::message_names::{MessageNames, MessageSender};
 use super::workers::partition_client::PartitionClient;
-use crate::compat::message_snapshots::MessageSnapshots;
 use crate::config::Config;
 use crate::json::{JsonInterface, ReadArgs};
+use crate::node::backup::restored_messages::RestoredMessages;
 use crate::timers::log::ScheduleLog;
 
 /// What the start has checked, opened and started before the node's handle exists.
@@ -173,10 +173,14 @@ impl Node {
             orders: NodeOrders::new(cluster.clone()),
             waiting_queries: WaitingQueries::new(partitions.clone(), Arc::clone(&lines)),
             event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopped.clone()),
-            letters: MessageClient::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
+            message_client: MessageClient::new(
+                partitions.clone(),
+                entities.clone(),
+                Arc::clone(&message_sender),
+            ),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
-            cuts: Cuts::new(partitions.clone(), has_kinds),
-            message_snapshots: MessageSnapshots::new(partitions.clone(), entities.clone()),
+            consistent_snapshots: ConsistentSnapshots::new(partitions.clone(), has_kinds),
+            restored_messages: RestoredMessages::new(partitions.clone(), entities.clone()),
             restores: Restores::new(partitions.clone()),
             config,
             runtime,

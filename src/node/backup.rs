@@ -11,5 +11,6 @@
 pub(crate) mod consistent_snapshots;
 pub(crate) mod entity_export;
 pub(crate) mod one_entity;
+pub(crate) mod restored_messages;
 pub(crate) mod restores;
 pub(crate) mod worker_state;

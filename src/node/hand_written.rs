@@ -1,5 +1,5 @@
 //! The methods of [`Node`](super::Node) that send hand-written messages.
 
-pub(super) mod calls;
+pub(crate) mod calls;
 pub(super) mod casts;
 mod names;

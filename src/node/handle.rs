@@ -18,7 +18,7 @@ use tumen_core::cluster::deploys::programs::PartitionKind;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{NodeBoot, NodeName};
 
-use super::backup::consistent_snapshots::Cuts;
+use super::backup::consistent_snapshots::ConsistentSnapshots;
 use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
@@ -45,10 +45,10 @@ use super::topics::topic::ExchangeGate;
 use super::workers::calls::WorkerClient;
 use super::workers::message_names::MessageSender;
 use super::workers::partition_client::PartitionClient;
-use crate::compat::message_snapshots::MessageSnapshots;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
+use crate::node::backup::restored_messages::RestoredMessages;
 use crate::timers::log::ScheduleLog;
 
 /// Minimum time that in-flight HTTP requests have to finish, regardless of how long the node took to hand over.
@@ -98,11 +98,11 @@ pub(super) struct Inner {
     pub(super) entity_client: EntityClient,
     pub(super) event_requests: EventRequests,
     pub(super) waiting_queries: WaitingQueries,
-    pub(super) letters: MessageClient,
+    pub(super) message_client: MessageClient,
     pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
-    pub(super) cuts: Cuts,
-    pub(super) message_snapshots: MessageSnapshots,
+    pub(super) consistent_snapshots: ConsistentSnapshots,
+    pub(super) restored_messages: RestoredMessages,
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
@@ -218,7 +218,7 @@ impl Node {
 
     #[inline]
     pub(crate) fn message_client(&self) -> &MessageClient {
-        &self.inner.letters
+        &self.inner.message_client
     }
 
     #[inline]
@@ -227,12 +227,12 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn cuts(&self) -> &Cuts {
-        &self.inner.cuts
+    pub(crate) fn consistent_snapshots(&self) -> &ConsistentSnapshots {
+        &self.inner.consistent_snapshots
     }
 
-    pub(crate) fn message_snapshots(&self) -> &MessageSnapshots {
-        &self.inner.message_snapshots
+    pub(crate) fn restored_messages(&self) -> &RestoredMessages {
+        &self.inner.restored_messages
     }
 
     #[inline]
@@ -460,17 +460,17 @@ impl Node {
         self.runtime().stop().await;
         self.inner.stopped.cancel();
 
-        let mut cut_connections = 0;
+        let mut aborted_connections = 0;
         if let Some(http) = self.inner.http.get() {
             let left = self.config().stop_deadline.saturating_sub(begun.elapsed());
-            cut_connections = http.stop(left.max(HTTP_STOP_MIN)).await;
+            aborted_connections = http.stop(left.max(HTTP_STOP_MIN)).await;
         }
         drop(self.inner.listener.lock().take());
         #[cfg(feature = "otlp")]
         crate::telemetry::otlp::flush().await;
 
         if is_first_stop {
-            stop_report::log(self.runtime(), &dropped_before, cut_connections);
+            stop_report::log(self.runtime(), &dropped_before, aborted_connections);
         }
     }
 

@@ -19,7 +19,7 @@ pub struct Rejoined {
 }
 
 /// An event of `GET /events`. Its JSON is the `data:` field of a server-sent event, and [`Event::name`] is the `event:`
-/// field. In Rust a node delivers the same event as [`ClusterEvent`](crate::ClusterEvent), with ids in place of text.
+/// field. In Rust a node delivers the same event as [`ClusterEvent`](crate::cluster::ClusterEvent), with ids in place of text.
 /// `Event::from(&event.kind)` converts it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]

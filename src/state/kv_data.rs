@@ -134,7 +134,7 @@ impl KvData<'_> {
         }
         match example {
             None => Ok(()),
-            Some(entry) => Err(Error::refused(format!(
+            Some(entry) => Err(Error::runtime_rejection(format!(
                 "{count} of the keys already have a value, such as {:?}; nothing was changed; set overwrite to replace the values",
                 entry.key
             ))),
@@ -178,7 +178,7 @@ impl KvData<'_> {
         let request = CompareAndSet { key: key.clone(), expected: Precondition::Nothing, value: Some(value) };
         match self.call(key.clone(), request).await? {
             Compared::Stored(stored) => Ok(stored.new),
-            Compared::Differs(_) | Compared::Removed => Err(Error::refused(format!(
+            Compared::Differs(_) | Compared::Removed => Err(Error::runtime_rejection(format!(
                 "another client has meanwhile written the key {key:?}; its value was kept; set overwrite to replace it"
             ))),
         }

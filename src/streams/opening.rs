@@ -2,8 +2,6 @@
 
 use serde::de::DeserializeOwned;
 use tumen_actors::streams::{Opening, Ticket};
-use tumen_core::NodeName;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
 use tumen_core::partitions::public_error::CallError;
 
@@ -32,15 +30,13 @@ impl OnlyStreams for () {}
 
 /// Opens the stream for a handler that is about to run. If its instance is ending, the call waits for the next one.
 pub fn open_stream<A, T>(node: &Node, owner: &Myself<A>) -> Result<(Opening, StreamTo<T>)> {
-    check_members(node)?;
     if !owner.tasks.accepts_streams() {
         return Err(Error::not_ready());
     }
 
     let (opening, sender) =
         Opening::begin(node.reply_streams(), &owner.tasks).ok_or_else(Error::overloaded)?;
-    let reads_fields = node.snapshot().is_some_and(|it| it.all_have(Feature::TaggedFields));
-    Ok((opening, StreamTo::new(sender, reads_fields)))
+    Ok((opening, StreamTo::new(sender)))
 }
 
 /// Makes a call whose reply is a ticket, and returns its stream.
@@ -55,7 +51,6 @@ pub async fn read_stream<T: DeserializeOwned>(
 
 /// Rejects a stream that this node could not read, before its handler changes anything.
 pub(crate) fn check_reader(node: &Node) -> Result<()> {
-    check_members(node)?;
     if node.handing_over().is_cancelled() {
         return Err(Error::Stopped);
     }
@@ -63,16 +58,4 @@ pub(crate) fn check_reader(node: &Node) -> Result<()> {
         return Err(CallError::Overloaded.into());
     }
     Ok(())
-}
-
-fn check_members(node: &Node) -> Result<()> {
-    let older = node.snapshot().map(|it| it.members_without(Feature::Streams)).unwrap_or_default();
-    if older.is_empty() {
-        return Ok(());
-    }
-    let older: Vec<&str> = older.iter().map(NodeName::as_str).collect();
-    Err(Error::refused(format!(
-        "streamed replies need tumen 0.1.9 on all nodes, and these are older: {}; nothing changed; retry after the upgrade",
-        older.join(", ")
-    )))
 }

@@ -53,7 +53,7 @@ impl<T> Stream for ReplyStream<T> {
             Err(End::Complete) => None,
             // The handler that opened the stream has succeeded.
             Err(End::Failed(err)) => Some(err.after_change().into()),
-            Err(End::Cut(err)) => Some(Error::StreamCut(err)),
+            Err(End::Aborted(err)) => Some(Error::StreamCut(err)),
         };
         self.reader = None;
         Poll::Ready(error.map(Err))

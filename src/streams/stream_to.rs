@@ -19,14 +19,12 @@ use crate::message::{EncodeError, encode_named};
 #[must_use = "the stream is cut if this is dropped; complete it with `finish()`"]
 pub struct StreamTo<T> {
     sender: Sender,
-    /// True if the reader's node reads failures as tagged fields.
-    reads_fields: bool,
     item: PhantomData<fn(T)>,
 }
 
 impl<T> StreamTo<T> {
-    pub(super) const fn new(sender: Sender, reads_fields: bool) -> Self {
-        Self { sender, reads_fields, item: PhantomData }
+    pub(super) const fn new(sender: Sender) -> Self {
+        Self { sender, item: PhantomData }
     }
 
     /// Sends an item, and waits if the reader has fallen behind. If you drop the future, the item is not
@@ -105,7 +103,7 @@ impl<T> StreamTo<T> {
     /// # Errors
     /// [`Error::StreamClosed`].
     pub fn fail(self, error: impl Into<Error>) -> Result<()> {
-        fail(&self.sender, error.into(), self.reads_fields)
+        fail(&self.sender, error.into())
     }
 
     /// Returns whether the reader has dropped the stream, or the stream was aborted.
@@ -142,7 +140,7 @@ async fn send_encoded(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> R
 /// Aborts a stream whose item can't be sent, so that it has no gap.
 fn check_item(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<Bytes> {
     sendable(encoded).or_else(|err| {
-        fail(sender, Error::failed(err), false)?;
+        fail(sender, Error::failed(err))?;
         Err(Error::StreamClosed)
     })
 }
@@ -157,13 +155,13 @@ fn sendable(encoded: Result<Bytes, EncodeError>) -> Result<Bytes, String> {
     }
 }
 
-fn fail(sender: &Sender, error: Error, reads_fields: bool) -> Result<()> {
+fn fail(sender: &Sender, error: Error) -> Result<()> {
     let end = match error {
-        Error::StreamCut(reason) => End::Cut(reason),
-        other => End::Failed(other.into_call_error().after_change().for_peer(reads_fields)),
+        Error::StreamCut(reason) => End::Aborted(reason),
+        other => End::Failed(other.into_call_error().after_change().for_peer()),
     };
     if codec::packed_len(&end) > ITEM_LEN_MAX {
-        return fail(sender, Error::failed("the error that ended the stream exceeds 1 MiB"), false);
+        return fail(sender, Error::failed("the error that ended the stream exceeds 1 MiB"));
     }
     check_open(sender.end(end))
 }

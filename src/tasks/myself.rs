@@ -136,7 +136,7 @@ fn id_of<M: Message>() -> MessageId {
 fn body_of<M: Message>(message: M) -> Result<Bytes> {
     let body = encode_named(&message);
     drop(message);
-    body.map_err(|err| Error::refused(format!("the message {:?} {err}", M::name())))
+    body.map_err(|err| Error::runtime_rejection(format!("the message {:?} {err}", M::name())))
 }
 
 /// A worker, child or entity with a handler for `M`. The compiler infers `R`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_actors::cluster::arbiter::PART_PLACES;
+use tumen_actors::cluster::arbiter::PART_SLOTS;
 
 use crate::arbiter::{Answer, Arbiter, CopyStore, Record};
 
@@ -41,7 +41,7 @@ pub struct TestArbiter {
 #[derive(Debug, Default)]
 struct Store {
     text: Option<String>,
-    copy: [Option<String>; PART_PLACES + 1],
+    copy: [Option<String>; PART_SLOTS + 1],
     is_down: bool,
     loses_answers: bool,
     cut_off: BTreeSet<usize>,

@@ -22,7 +22,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
 use tumen_actors::store::SimulatedDisk;
-use tumen_core::cluster::deploys::format::Format;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::wire::stable_hash;
 use tumen_core::{NodeName, Version};
@@ -34,8 +33,9 @@ pub use self::injection::Injected;
 use self::injection::Injections;
 pub use self::operations::Operation;
 use super::TestArbiter;
+use crate::builder::Builder;
 use crate::builder::simulation::Simulation;
-use crate::node::{Builder, Node};
+use crate::node::Node;
 
 /// Environment variable that replaces the seed of every cluster.
 const SEED_VARIABLE: &str = "TUMEN_TEST_SEED";
@@ -66,7 +66,6 @@ pub struct TestClusterBuilder {
     seed: Option<u64>,
     has_arbiter: bool,
     is_fleet: bool,
-    initial_format: Format,
     own_settings: OwnSettings,
 }
 
@@ -81,11 +80,10 @@ pub struct TestCluster {
     clock: Clock,
     started_at: Instant,
     /// Number of nodes at the start.
-    founders: usize,
+    first_nodes: usize,
     is_fleet: bool,
     has_disks: bool,
     runs_handlers_twice: bool,
-    initial_format: Format,
     standstill_ended: Notify,
     injections: Injections,
     arbiter: Option<TestArbiter>,
@@ -111,7 +109,7 @@ struct State {
     /// What the test did, with the time.
     faults: Vec<String>,
     last_fault_at: Instant,
-    has_cut_links: bool,
+    has_broken_links: bool,
     draws: u64,
 }
 
@@ -138,13 +136,6 @@ impl TestClusterBuilder {
     /// ```
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
-        self
-    }
-
-    /// Bootstraps the cluster with data format 2, like a cluster that was upgraded from a version with that format.
-    /// [`TestCluster::upgrade`] switches to the newest format.
-    pub const fn old_format(mut self) -> Self {
-        self.initial_format = Format::Named;
         self
     }
 
@@ -253,7 +244,7 @@ impl TestClusterBuilder {
             previous: Vec::new(),
             faults: Vec::new(),
             last_fault_at: Instant::now(),
-            has_cut_links: false,
+            has_broken_links: false,
             draws: 0,
         };
         // The timers have a resolution of 1 ms.
@@ -266,11 +257,10 @@ impl TestClusterBuilder {
             ),
             clock: Clock::simulated(),
             started_at: Instant::now(),
-            founders: self.nodes,
+            first_nodes: self.nodes,
             is_fleet: self.is_fleet,
             has_disks: self.has_disks,
             runs_handlers_twice: self.runs_handlers_twice,
-            initial_format: self.initial_format,
             standstill_ended: Notify::new(),
             injections: Injections::default(),
             arbiter: self.has_arbiter.then(TestArbiter::default),
@@ -303,7 +293,6 @@ impl TestCluster {
             seed: None,
             has_arbiter: false,
             is_fleet: false,
-            initial_format: Format::NEWEST,
             own_settings: BTreeMap::new(),
         }
     }
@@ -568,7 +557,7 @@ impl TestCluster {
     fn prepare_boot(&self, number: usize, name: String) -> (Builder, Simulation) {
         let (setup, count) = {
             let state = self.state.lock();
-            (Arc::clone(&state.setup), state.members.len().max(self.founders))
+            (Arc::clone(&state.setup), state.members.len().max(self.first_nodes))
         };
 
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
@@ -576,7 +565,7 @@ impl TestCluster {
         let seeds = if self.is_fleet { vec![ALL_NODES.to_owned()] } else { others.collect() };
         let network = self.network.clone();
         let clock = self.clock.settable();
-        let founders = self.founders;
+        let first_nodes = self.first_nodes;
         let disk =
             self.state.lock().members.get(number).map(|member| member.disk.clone()).unwrap_or_default();
         let simulation = Simulation {
@@ -584,7 +573,7 @@ impl TestCluster {
             clock,
             address: address(number),
             seeds: if self.arbiter.is_some() { Vec::new() } else { seeds },
-            founders: if self.arbiter.is_some() { 1 } else { founders },
+            first_nodes: if self.arbiter.is_some() { 1 } else { first_nodes },
             disk,
             always_uses_disk: self.has_disks,
             has_own_host: self.is_fleet,
@@ -592,13 +581,12 @@ impl TestCluster {
 
         let builder = Node::builder("test", name).partitions(8);
         let builder = if self.is_fleet {
-            builder.join([ALL_NODES]).bootstrap_expect(founders as u32)
+            builder.join([ALL_NODES]).bootstrap_expect(first_nodes as u32)
         } else {
-            builder.replication(founders.min(3) as u32).min_nodes(founders as u32)
+            builder.replication(first_nodes.min(3) as u32).min_nodes(first_nodes as u32)
         };
         let builder = builder
             .release(self.state.lock().deploys.to_string())
-            .initial_format(self.initial_format.number())
             .running_handlers_twice(self.runs_handlers_twice);
 
         let mut builder = match &self.arbiter {

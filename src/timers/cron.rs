@@ -27,11 +27,11 @@ pub(crate) struct CronSchedule {
 
 impl CronSchedule {
     pub(crate) fn new(expression: &str, clock: Clock) -> Result<Self> {
-        let refused = |reason| Error::refused(format!("the timer was not set: {reason}"));
-        let times = CronTimes::parse(expression).map_err(refused)?;
-        times.check_unambiguous().map_err(refused)?;
+        let rejected = |reason| Error::runtime_rejection(format!("the timer was not set: {reason}"));
+        let times = CronTimes::parse(expression).map_err(rejected)?;
+        times.check_unambiguous().map_err(rejected)?;
         if times.next_after(0).is_none() {
-            return Err(refused(InvalidCron::NoDate));
+            return Err(rejected(InvalidCron::NoDate));
         }
         Ok(Self { times, clock, last: 0 })
     }
@@ -91,7 +91,7 @@ impl CronTimes {
     /// Rejects an expression that only a stored schedule may keep.
     pub(crate) fn check_unambiguous(&self) -> Result<(), InvalidCron> {
         match &self.remark {
-            Some(Remark::Refused(reason)) => Err(InvalidCron::Ambiguous(reason.clone())),
+            Some(Remark::Rejected(reason)) => Err(InvalidCron::Ambiguous(reason.clone())),
             _ => Ok(()),
         }
     }

@@ -25,7 +25,7 @@ pub(crate) enum Remark {
     /// It runs, but may have been meant otherwise.
     Doubtful(String),
     /// It is rejected, unless a schedule is stored with it already.
-    Refused(String),
+    Rejected(String),
 }
 
 /// A node's lines about schedules. Those beyond a quota have the level `debug`.
@@ -99,7 +99,7 @@ impl ScheduleLog {
             Some(Remark::Doubtful(reason)) => {
                 ("schedule has two readings, Sunday counts as 0", reason.as_str())
             }
-            Some(Remark::Refused(reason)) => {
+            Some(Remark::Rejected(reason)) => {
                 ("stored schedule keeps its times, but a new one like it is refused", reason.as_str())
             }
             Some(Remark::Changed(_)) | None => return,

@@ -14,14 +14,13 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::call_chain;
 use tumen_actors::task;
 use tumen_actors::topics::GroupInfo;
-use tumen_actors::transport::Deadline;
 use tumen_core::names::{ActorAddress, Name};
 use tumen_core::topics::ChangeKind;
 
 use crate::error::{Error, Result};
 use crate::message::Message;
 use crate::names::{HostedActor, RemoteRef};
-use crate::node::{Admin, EncodedMessage, Node, Subscription, is_unknown_type, wait_for_room};
+use crate::node::{Admin, EncodedMessage, Node, Subscription, wait_for_room};
 
 /// A named group of actors that receive messages of type `M`. Clones are cheap.
 pub struct Group<M> {
@@ -31,6 +30,7 @@ pub struct Group<M> {
 }
 
 /// Replies of the members of a group, each with a reference to the member, in the order of [`Group::members`].
+#[non_exhaustive]
 pub struct GroupReplies<M: Message> {
     /// Members that replied, with their replies.
     pub replies: Vec<(RemoteRef<M>, M::Reply)>,
@@ -218,30 +218,14 @@ impl<M: Message> Group<M> {
         drop(message);
         let encoding = encoded.encoding();
         let exchange = self.node.exchange().open()?;
-        let moved = encoded.moved();
-        let body = encoded.body;
-        let deadline = Deadline::after(within);
 
         let chain = call_chain::without_actors();
         let router = self.node.runtime().router();
-        let (id, chained) = router.with_chain(&chain, encoded.id, body.clone());
+        let (id, chained) = router.with_chain(&chain, encoded.id, encoded.body);
         let replies = exchange.call_members(self.node.names(), &self.name, id, chained, within).await;
 
         let mut outcome = GroupReplies { replies: Vec::new(), silent: Vec::new() };
-        for (member, mut reply) in replies {
-            if let Some(name) = moved
-                && reply.as_ref().is_err_and(is_unknown_type)
-            {
-                let call = |_, id| {
-                    let (id, chained) = router.with_chain(&chain, id, body.clone());
-                    self.node.names().call_actor(&member, id, chained, deadline)
-                };
-                reply = Box::pin(
-                    self.node.message_sender().try_paths(name, encoding, call, |reply| reply.as_ref().err()),
-                )
-                .await;
-            }
-
+        for (member, reply) in replies {
             let member = RemoteRef::of(member);
             match EncodedMessage::reply(encoding, reply).decode::<M>() {
                 Ok(reply) => outcome.replies.push((member, reply)),
@@ -304,7 +288,7 @@ impl<M> Group<M> {
     /// ```
     ///
     /// # Errors
-    /// As [`Topic::await_visible`](super::Topic::await_visible).
+    /// As [`Topic::await_visible`](crate::Topic::await_visible).
     pub async fn await_visible(&self) -> Result<()> {
         self.node.exchange().await_visible(self.node.config().call_deadline).await
     }

@@ -149,7 +149,7 @@ impl<T> Presence<T> {
     /// Waits until all nodes know this node's current entries and their values.
     ///
     /// # Errors
-    /// As [`Topic::await_visible`](super::Topic::await_visible).
+    /// As [`Topic::await_visible`](crate::Topic::await_visible).
     pub async fn await_visible(&self) -> Result<()> {
         self.node.exchange().await_visible(self.node.config().call_deadline).await
     }

@@ -13,8 +13,8 @@ pub(super) trait AnyState {
 
     fn state_version(&self) -> u32;
 
-    /// Returns the encoding of its state snapshots, while the cluster has this one.
-    fn state_encoding(&self, in_force: Encoding) -> Encoding;
+    /// Returns the encoding of its state snapshots.
+    fn state_encoding(&self) -> Encoding;
 
     fn rewrites(&self) -> Rewrites;
 
@@ -40,9 +40,9 @@ impl<W: Replicated> AnyState for W {
         W::STATE_VERSION
     }
 
-    fn state_encoding(&self, in_force: Encoding) -> Encoding {
+    fn state_encoding(&self) -> Encoding {
         // A state without a version would be read as version 0.
-        if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>(in_force) }
+        if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>() }
     }
 
     fn rewrites(&self) -> Rewrites {

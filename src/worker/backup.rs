@@ -36,7 +36,7 @@ use crate::stored_state::Reading;
 /// ```
 /// # use std::collections::BTreeMap;
 /// # use tumen::prelude::*;
-/// use tumen::Backup;
+/// use tumen::worker::Backup;
 ///
 /// /// Number of items by user.
 /// #[derive(Default, Serialize, Deserialize)]
@@ -98,14 +98,15 @@ pub trait Backup: Replicated {
 
 #[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
 pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
-    let refused = |err: String| CallError::Rejected(format!("{} cannot be backed up: {err}", W::KIND).into());
+    let rejected =
+        |err: String| CallError::Rejected(format!("{} cannot be backed up: {err}", W::KIND).into());
     let ReadParts { after, len_max, accepts_gaps } =
-        decode_backup(&body).map_err(|err| refused(err.to_string()))?;
+        decode_backup(&body).map_err(|err| rejected(err.to_string()))?;
     if let Some(table) = worker.values_table() {
         let page = read_values(table, &after, len_max as usize)?;
         return match page.missing.first() {
-            Some(rows) if !accepts_gaps => Err(refused(format!("no replica can read {rows}"))),
-            _ => encode_backup(&page).map_err(|err| refused(err.to_string())),
+            Some(rows) if !accepts_gaps => Err(rejected(format!("no replica can read {rows}"))),
+            _ => encode_backup(&page).map_err(|err| rejected(err.to_string())),
         };
     }
 
@@ -114,7 +115,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     match unknown.check_complete(worker) {
         Ok(()) => {}
         Err(data) if accepts_gaps => page.missing.push(data.to_string()),
-        Err(data) => return Err(refused(format!("its parts would lack {data}"))),
+        Err(data) => return Err(rejected(format!("its parts would lack {data}"))),
     }
 
     let mut capacity = len_max as usize;
@@ -122,18 +123,18 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     for (key, change) in worker.parts(&after) {
         if before.as_ref().is_some_and(|before| *before >= key) {
             let key = key.escape_ascii();
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "Backup::parts returns the key \"{key}\" after a greater or equal one"
             )));
         }
-        check_key(&key).map_err(|err| refused(format!("Backup::parts returns an invalid key: {err}")))?;
+        check_key(&key).map_err(|err| rejected(format!("Backup::parts returns an invalid key: {err}")))?;
         before = Some(key.clone());
         if *key <= *after {
             continue;
         }
 
         let change = encode_backup(&change)
-            .map_err(|err| refused(format!("the change for the key \"{}\" {err}", key.escape_ascii())))?;
+            .map_err(|err| rejected(format!("the change for the key \"{}\" {err}", key.escape_ascii())))?;
         let len = key.len() + change.len();
         if len > capacity && !page.parts.is_empty() {
             page.more = true;
@@ -144,7 +145,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     }
 
     worker.check_parts().map_err(Error::into_call_error)?;
-    encode_backup(&page).map_err(|err| refused(format!("a part {err}")))
+    encode_backup(&page).map_err(|err| rejected(format!("a part {err}")))
 }
 
 /// Reads about `capacity` bytes of the key-value store.

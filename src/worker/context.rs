@@ -103,13 +103,13 @@ impl<W> Context<W> {
     /// sent to a partition, or was sent by a version of tumen or of the message that doesn't include keys.
     pub fn key(&self) -> Result<&str> {
         let key = self.key_bytes().ok_or_else(|| {
-            Error::refused(
+            Error::runtime_rejection(
                 "the message came without a key: it needs `Message::WITH_KEY` and tumen 0.1.6 on the sending node, and a \
                  call by key; timers and calls to a partition have none",
             )
         })?;
         std::str::from_utf8(key)
-            .map_err(|_| Error::refused("the key is not UTF-8 text; read it with `key_bytes`"))
+            .map_err(|_| Error::runtime_rejection("the key is not UTF-8 text; read it with `key_bytes`"))
     }
 
     /// Returns the bytes of [`Self::key`], if there is one.

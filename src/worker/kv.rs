@@ -11,7 +11,6 @@ use tumen_core::table::values::ValueRow;
 pub(crate) use self::values::Values;
 use self::values::kept_in;
 use super::{Backup, Context, Handle, Query, Replicated, Worker, WorkerHandlers};
-use crate::compat;
 use crate::error::{Error, Result};
 use crate::message::{Message, check_key};
 
@@ -215,9 +214,6 @@ impl Kv {
 
     fn replace(&mut self, previous: Option<&Row>, row: Row, cx: &mut Context<Self>) -> Result<()> {
         let changes = cx.prepare_value(previous, row.clone(), self.values.free_capacity())?;
-        if !cx.has_tables() {
-            return compat::kv::commit(self, &row, cx);
-        }
         cx.commit_rows(changes)?;
         self.values.write(row);
         Ok(())
@@ -475,8 +471,8 @@ mod tests {
             (put(1, VALUE_LEN_MAX + 1, 1), "4194305 bytes; the limit is 4194304"),
             (put(1, 1, CONTENT_TYPE_LEN_MAX + 1), "257 bytes; the limit is 256"),
         ] {
-            let refused = kv.call(&too_much).await.unwrap_err();
-            assert!(!refused.maybe_changed() && refused.to_string().contains(says), "{refused}");
+            let rejected = kv.call(&too_much).await.unwrap_err();
+            assert!(!rejected.maybe_changed() && rejected.to_string().contains(says), "{rejected}");
         }
         assert!(kv.call(&Get { key: Bytes::new() }).await.is_err());
         assert!(kv.call(&Delete { key: Bytes::new() }).await.is_err());

@@ -128,7 +128,7 @@ pub(super) fn merge_changes<W: Merge>(worker: &W, state: &[u8]) -> Result<Vec<By
     changes
         .iter()
         .map(|change| {
-            encode(change, Encoding::Named).map_err(|err| MergeError::Refused(format!("a change {err}")))
+            encode(change, Encoding::Named).map_err(|err| MergeError::Rejected(format!("a change {err}")))
         })
         .collect()
 }

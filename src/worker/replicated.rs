@@ -140,7 +140,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// ```
     /// # use std::collections::BTreeMap;
     /// # use tumen::prelude::*;
-    /// use tumen::StoredState;
+    /// use tumen::worker::StoredState;
     ///
     /// /// Items by user. In version 0 there was one for each user.
     /// #[derive(Default, Serialize, Deserialize)]
@@ -169,7 +169,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     fn migrate(version: u32, state: StoredState<'_>) -> Result<Self> {
         let _ = state;
         let now = Self::STATE_VERSION;
-        Err(Error::refused(format!(
+        Err(Error::runtime_rejection(format!(
             "the state has STATE_VERSION {version}, this program {now}; implement Replicated::migrate"
         )))
     }
@@ -255,19 +255,20 @@ impl<W: Replicated> Context<W> {
             self.check_capacity()?;
         }
         let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
-        let encoding = encoding_of::<W>(changes.encoding());
-        let refused = |reason: &dyn std::fmt::Display| Error::refused(format!("a change {reason}"));
-        let mut bytes = encode(&change, encoding).map_err(|reason| refused(&reason))?;
+        let encoding = encoding_of::<W>();
+        let rejected =
+            |reason: &dyn std::fmt::Display| Error::runtime_rejection(format!("a change {reason}"));
+        let mut bytes = encode(&change, encoding).map_err(|reason| rejected(&reason))?;
         if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
             decode::<W::Change>(&bytes, encoding)
-                .map_err(|reason| refused(&format!("would not read back: {reason}")))?;
+                .map_err(|reason| rejected(&format!("would not read back: {reason}")))?;
         }
         let mut completed = None;
         if !self.unknown.is_empty() && encoding == Encoding::Named {
             bytes = self
                 .unknown
                 .complete(worker, bytes)
-                .map_err(|reason| refused(&format!("is refused: {reason}")))?;
+                .map_err(|reason| rejected(&format!("is refused: {reason}")))?;
             completed = Some(bytes.clone());
         }
         let committed = changes.commit_in(encoding, bytes, || {
@@ -275,7 +276,7 @@ impl<W: Replicated> Context<W> {
             completed.iter().for_each(|change| self.unknown.handle_committed(change));
         });
         self.has_committed |= committed.is_ok();
-        committed.map_err(|reason| Error::refused(reason.to_string()))
+        committed.map_err(|reason| Error::runtime_rejection(reason.to_string()))
     }
 
     /// Rejects the current message if a replica of the partition is on a full node.
@@ -284,11 +285,6 @@ impl<W: Replicated> Context<W> {
             return Ok(());
         }
         self.changes.as_ref().map_or(Ok(()), ChangeBuffer::check_capacity).map_err(Error::from)
-    }
-
-    /// True if changes may be rows.
-    pub(crate) fn has_tables(&self) -> bool {
-        self.changes.as_ref().is_some_and(ChangeBuffer::has_tables)
     }
 
     /// The number above which the versions of values must be.
@@ -314,7 +310,11 @@ impl<W: Replicated> Context<W> {
 
     /// As [`Self::commit`], for changes of the table.
     pub(crate) fn commit_rows(&mut self, changes: Changes) -> Result<()> {
-        self.changes.as_mut().ok_or_else(not_replicated)?.append(changes).map_err(Error::refused)?;
+        self.changes
+            .as_mut()
+            .ok_or_else(not_replicated)?
+            .append(changes)
+            .map_err(Error::runtime_rejection)?;
         self.has_committed = true;
         Ok(())
     }
@@ -334,12 +334,12 @@ impl<W: Replicated> Context<W> {
 }
 
 fn not_replicated() -> Error {
-    Error::refused("this worker is not registered as replicated, so it cannot commit changes")
+    Error::runtime_rejection("this worker is not registered as replicated, so it cannot commit changes")
 }
 
-/// Returns the encoding of a kind's changes and states if the cluster uses the encoding `in_force`.
-pub(super) const fn encoding_of<W: Replicated>(in_force: Encoding) -> Encoding {
-    if W::IS_BUILT_IN { Encoding::Positional } else { in_force }
+/// Returns the encoding of a kind's changes and states.
+pub(super) const fn encoding_of<W: Replicated>() -> Encoding {
+    if W::IS_BUILT_IN { Encoding::Positional } else { Encoding::Named }
 }
 
 impl<M: Message, W: Query<M>> Answers<M, AsWorker> for W {}

@@ -21,7 +21,7 @@ impl<W> Context<W> {
     /// The method fails in the same cases as for a child, and also if the worker is replicated.
     pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         if self.is_replicated() {
-            return Err(Error::refused(
+            return Err(Error::runtime_rejection(
                 "a replicated worker cannot keep a reply, because it is logged with the handler's changes; let a child or \
                  a plain worker wait",
             ));

@@ -163,12 +163,12 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         Ok(())
     }
 
-    fn write_state(&self, encoding: Encoding) -> Result<StoredBytes, MachineError> {
-        self.unknown.write_state(&self.worker, encoding)
+    fn write_state(&self) -> Result<StoredBytes, MachineError> {
+        self.unknown.write_state(&self.worker)
     }
 
-    fn write_known_state(&self, encoding: Encoding) -> Result<StoredBytes, MachineError> {
-        UnknownData::NONE.write_state(&self.worker, encoding)
+    fn write_known_state(&self) -> Result<StoredBytes, MachineError> {
+        UnknownData::NONE.write_state(&self.worker)
     }
 
     fn read_state(
@@ -257,7 +257,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.worker.table_values().map_or(Seen::Logged, Values::take_seen)
     }
 
-    fn has_refused(&self) -> bool {
+    fn has_rejected(&self) -> bool {
         !self.running.cx.has_handler_begun
     }
 
@@ -312,7 +312,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn apply_change(&mut self, change: Bytes) -> Result<(), MergeError> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         let decoded = decode(&change, Encoding::Named).map_err(MergeError::UnreadableChange)?;
-        cx.commit(worker, decoded).map_err(|err| MergeError::Refused(err.to_string()))
+        cx.commit(worker, decoded).map_err(|err| MergeError::Rejected(err.to_string()))
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {

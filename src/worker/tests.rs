@@ -10,9 +10,8 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId};
 
 use super::testing::{TestWorker, start_host};
-use super::{
-    Context, Handle, Merge, Replicated, Worker, WorkerError, WorkerHandlers, replicated_kind, worker_kind,
-};
+use super::{Context, Handle, Merge, Replicated, Worker, WorkerHandlers, replicated_kind, worker_kind};
+use crate::error::WorkerError;
 use crate::error::{Error, Result};
 use crate::message::Message;
 use crate::node::Application;
@@ -198,18 +197,18 @@ impl Worker for Nameless {
 
 #[test]
 fn a_worker_that_cannot_be_hosted_is_rejected_with_the_reason() {
-    let refused = worker_kind(
+    let rejected = worker_kind(
         &mut Application::without_node(),
         |_| async { Ok(Counter::default()) },
         |w| all(w).handles::<Elsewhere>(),
     );
-    let Err(WorkerError::Message { kind: "counter", name: "where", first, second }) = refused else {
+    let Err(WorkerError::Message { kind: "counter", name: "where", first, second }) = rejected else {
         panic!()
     };
     assert!(first.ends_with("::Where") ^ second.ends_with("::Where"), "{first} {second}");
-    let refused =
+    let rejected =
         worker_kind(&mut Application::without_node(), |_| async { Ok(Nameless) }, |w| w).unwrap_err();
-    assert!(refused.to_string().contains("Nameless has an invalid KIND"), "{refused}");
+    assert!(rejected.to_string().contains("Nameless has an invalid KIND"), "{rejected}");
 }
 
 /// A set that only grows.
@@ -308,14 +307,14 @@ async fn a_worker_that_does_not_merge_says_so() {
 
 #[test]
 fn only_what_keeps_copies_can_merge_and_its_message_is_nobody_elses() {
-    let refused = worker_kind(
+    let rejected = worker_kind(
         &mut Application::without_node(),
         |_| async { Ok(Seen::default()) },
         |w: WorkerHandlers<Seen>| w.merges(),
     )
     .unwrap_err();
-    assert_eq!(refused, WorkerError::Merges { kind: "seen" });
-    assert!(refused.to_string().contains("Builder::replicated"), "{refused}");
+    assert_eq!(rejected, WorkerError::Merges { kind: "seen" });
+    assert!(rejected.to_string().contains("Builder::replicated"), "{rejected}");
 
     #[derive(Serialize, Deserialize)]
     struct Forged;
@@ -336,6 +335,6 @@ fn only_what_keeps_copies_can_merge_and_its_message_is_nobody_elses() {
         |w| w.handles::<Forged>(),
     )
     .unwrap();
-    let refused = tumen_actors::calls::Kinds::new(vec![forged]).unwrap_err();
-    assert!(matches!(refused, KindsError::Reserved { .. }), "{refused}");
+    let rejected = tumen_actors::calls::Kinds::new(vec![forged]).unwrap_err();
+    assert!(matches!(rejected, KindsError::Reserved { .. }), "{rejected}");
 }

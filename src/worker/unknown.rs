@@ -200,7 +200,7 @@ impl UnknownData {
             return None;
         }
         // A state that can't be written gets no snapshot, so its log stays.
-        self.write_state(worker, Encoding::Named).ok()
+        self.write_state(worker).ok()
     }
 
     /// Begins a replay from the previous state, unless the current state has a place for the unknown data of the
@@ -268,7 +268,7 @@ impl UnknownData {
             self.kept.take_if(|kept| kept.is_empty());
             if self.kept.is_some()
                 && self.state_len > STATE_LEN_MAX
-                && let Ok(state) = self.write_state(worker, Encoding::Named)
+                && let Ok(state) = self.write_state(worker)
             {
                 self.begin_replay(state);
                 self.stop_merging(worker.kind());
@@ -277,12 +277,8 @@ impl UnknownData {
     }
 
     /// Serialises the present state, with the unknown data that has a place in it.
-    pub(super) fn write_state(
-        &self,
-        worker: &dyn AnyState,
-        encoding: Encoding,
-    ) -> Result<StoredState, MachineError> {
-        let encoding = worker.state_encoding(encoding);
+    pub(super) fn write_state(&self, worker: &dyn AnyState) -> Result<StoredState, MachineError> {
+        let encoding = worker.state_encoding();
         let (bytes, reading) = with_encoding(encoding, || worker.write_snapshot());
         let mut bytes = bytes.map_err(MachineError::unwritable)?;
         if reading.is_some()

@@ -243,7 +243,9 @@ fn local_partition<W: Worker, M: Message>(worker: &WorkerRef<W>) -> Option<(&[u8
 /// A cast would lose the idempotency key, and count again with each repetition.
 fn cast_address<W>(worker: &WorkerRef<W>) -> Result<&Address> {
     match worker.options.idempotency_key {
-        Some(_) => Err(Error::refused("a cast has no idempotency key, so it was not sent; call the method")),
+        Some(_) => Err(Error::runtime_rejection(
+            "a cast has no idempotency key, so it was not sent; call the method",
+        )),
         None => Ok(&worker.address),
     }
 }
@@ -297,7 +299,7 @@ impl<'a, W> WorkerReplica<'a, W> {
         async move {
             match &worker.address {
                 Address::Key(key) => worker.node.read_replica(key.as_slice(), message, max_age).await,
-                Address::Partition(_) => Err(Error::refused(
+                Address::Partition(_) => Err(Error::runtime_rejection(
                     "a read from a replica needs a key; nothing was sent; use `node.worker(key)`",
                 )),
             }

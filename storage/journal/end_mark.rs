@@ -11,7 +11,6 @@
 
 use std::io;
 
-use super::LOG_TARGET;
 use super::segments::{Manifest, STAMP_LEN, SYNCED, WRITTEN, read_stamp, stamp};
 use crate::store::{DataDir, DataFile};
 
@@ -45,7 +44,7 @@ impl End {
 /// Writes the file. Its errors never stop the journal, because it holds no data.
 #[derive(Default)]
 pub(super) struct EndMark {
-    /// `None` before the switch of formats, and from an error to the next segment.
+    /// `None` from an error to the next segment.
     file: Option<DataFile>,
     salt: u64,
     segment: u64,
@@ -89,7 +88,6 @@ impl EndMark {
 
 fn warn(error: &io::Error) {
     tracing::warn!(
-        target: LOG_TARGET,
         file = FILE_NAME,
         %error,
         "cannot write the journal's end mark, retrying with the next segment"
@@ -100,7 +98,7 @@ fn warn(error: &io::Error) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tumen_core::ids::{Boot, PartitionId};
+    use tumen_core::ids::PartitionId;
 
     use super::*;
     use crate::journal::replay::{replay, replay_into};
@@ -121,8 +119,7 @@ mod tests {
             is_migrating: false,
         };
         let file = segments::create(dir, 1).unwrap();
-        let journal =
-            Journal::with_segments(dir.clone(), Boot(1), &manifest, file, 0, BTreeMap::new()).unwrap();
+        let journal = Journal::with_segments(dir.clone(), &manifest, file, 0, BTreeMap::new()).unwrap();
         let replicas = [0, 1, 2, 3].map(|index| TestReplica::with_one_entry(PartitionId::user(index)));
         journal.save(replicas[..2].to_vec()).unwrap();
         journal.write_changes(&replicas[2..]).unwrap();

@@ -6,7 +6,7 @@
 //!  ReplicaStates  partition · number, chunk ─▶ part of a state; the replica's record names the valid number
 //! ```
 //!
-//! After the switch of formats only the states remain there. The journal's segments have the rest.
+//! In format 3 only the states remain there. The journal's segments have the rest.
 //!
 //! A log record has the entries of one write. If it starts in the middle of an earlier record, it replaces the rest of
 //! that record and all later ones. So a log is truncated by the next record, or by the end that the replica's record
@@ -27,11 +27,8 @@ use tumen_core::partitions::replication::{
 use tumen_core::table::ranges::successor;
 use tumen_core::wire::PutNumber;
 
-use crate::compat::barrier::BARRIER;
-pub use crate::compat::barrier::{OlderVersions, put_older_versions};
+use crate::migrations::BARRIER;
 use crate::store::{Batch, KEY_MAX, Keyspace, Store, StoreError};
-
-const LOG_TARGET: &str = "tumen_actors::replication::store::records";
 
 /// Maximum number of bytes of a record, not counting its first entry.
 pub const RECORD_LEN_MAX: usize = 256 << 10;
@@ -314,8 +311,8 @@ pub struct RecordBuffer {
     pub bytes: BytesMut,
     /// Number of records.
     pub count: u64,
-    /// The segment that receives them. `None` before the switch of formats.
-    pub segment: Option<u64>,
+    /// The segment that receives them.
+    pub segment: u64,
 }
 
 impl RecordBuffer {
@@ -487,7 +484,7 @@ pub fn complete_replica(
 ) -> Result<StoredReplica, ReadError> {
     let state = match named.map(|state| read_state(store, partition, state)).transpose() {
         Err(ReadError::Damaged(error)) if write.start == LogPosition::ZERO => {
-            tracing::warn!(target: LOG_TARGET, %partition, %error, "state snapshot is damaged, but the log still has all of its entries");
+            tracing::warn!(%partition, %error, "state snapshot is damaged, but the log still has all of its entries");
             write.snapshot_position = LogPosition::ZERO;
             named = None;
             None

@@ -1,4 +1,4 @@
-//! The journal's files after the switch of formats. They are the only place of the replicas' logs.
+//! The journal's files. They are the only place of the replicas' logs.
 //!
 //! ```text
 //!  copies.<number>.segment:   start │ record │ record │ synced │ record │ synced │ zeros
@@ -12,22 +12,23 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tumen_base::{clock, codec};
-use tumen_core::ids::Boot;
 use tumen_core::partitions::replication::WriteNumber;
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::wire::stable_hash;
 
+use super::end_mark::EndMark;
 use super::records::{KEY_LEN, RecordBuffer};
 use super::{Journal, JournalWriter, Journaled, unless_out_of_files, write_checksums};
+use crate::store::write_counters::WriteCounters;
 use crate::store::{Batch, COMMIT_DURATIONS, DataDir, DataFile, FailedSync, Keyspace, Store, StoreError};
-
-const LOG_TARGET: &str = "tumen_actors::replication::store::journal::segments";
+use parking_lot::Mutex;
 
 /// Key of the [`Manifest`] in the store.
 pub const MANIFEST_KEY: &[u8] = b"segments";
@@ -55,12 +56,12 @@ pub struct Manifest {
     pub records: u64,
     /// The boot of the machine during which the segments have everything that was acknowledged. Empty: none.
     pub machine_boot: String,
-    /// True while a replica without a record in the segments is still in the format before the switch.
+    /// True while a replica without a record in the segments is still in the store, as in formats 1 and 2.
     pub is_migrating: bool,
 }
 
 impl Manifest {
-    /// `None`: the store has the format before the switch.
+    /// `None`: the store is new, or has format 1 or 2.
     pub fn read(store: &Store) -> Result<Option<Self>, StoreError> {
         let Some(bytes) = store.read(Keyspace::Node, MANIFEST_KEY)? else { return Ok(None) };
         codec::decode(&bytes, 4096).map(Some).map_err(|error| StoreError::Damaged {
@@ -76,6 +77,7 @@ impl Manifest {
 }
 
 /// The writer's state for segments.
+#[derive(Default)]
 pub(super) struct Segments {
     salt: u64,
     /// Lengths of the segments before the present one.
@@ -103,17 +105,31 @@ impl<R: Journaled> Journal<R> {
     /// records, in the segments with these lengths.
     pub fn with_segments(
         dir: DataDir,
-        run: Boot,
         manifest: &Manifest,
         file: DataFile,
         records: u64,
         earlier: BTreeMap<u64, u64>,
     ) -> io::Result<Self> {
-        let mut writer = JournalWriter { count: records, ..JournalWriter::new(file, 0) };
+        let mut writer = JournalWriter {
+            file: Arc::new(file),
+            number: 0,
+            len: 0,
+            is_broken: false,
+            count: records,
+            buffer: RecordBuffer::default(),
+            segments: Segments::default(),
+            end_mark: EndMark::default(),
+        };
         writer.begin_segment(&dir, manifest, earlier, None)?;
-        let journal = Self::new(dir, run, writer);
-        journal.synced.store(records, Ordering::SeqCst);
-        Ok(journal)
+        Ok(Self {
+            machine_boot: dir.machine_boot().unwrap_or_default(),
+            dir,
+            writer: Mutex::new(writer),
+            sync_lock: Mutex::default(),
+            synced: AtomicU64::new(records),
+            activity: WriteCounters::default(),
+            replicas: PhantomData,
+        })
     }
 
     /// Creates the file for [`Self::continue_in`]. `None`: no further file can be opened now.
@@ -128,12 +144,7 @@ impl<R: Journaled> Journal<R> {
         // Replicas have noted the present segment as the place of the buffered records.
         writer.write()?;
         let previous = std::mem::replace(&mut writer.file, Arc::new(file));
-        let Some(Segments { mut earlier, .. }) = writer.segments.take() else {
-            // Each replica's first record in a segment has its whole log, so the run files end here.
-            writer.count = 0;
-            writer.ahead_of_store = Vec::new();
-            return writer.begin_segment(&self.dir, manifest, BTreeMap::new(), None);
-        };
+        let mut earlier = std::mem::take(&mut writer.segments.earlier);
         earlier.insert(writer.number, writer.len);
         writer.begin_segment(&self.dir, manifest, earlier, Some(previous))
     }
@@ -166,9 +177,7 @@ impl<R: Journaled> Journal<R> {
         let _only_one = self.sync_lock.lock();
         let mut writer = self.writer.lock();
         writer.write()?;
-        let JournalWriter { file, len, count, segments: Some(segments), .. } = &mut *writer else {
-            return Ok(());
-        };
+        let JournalWriter { file, len, count, segments, .. } = &mut *writer;
         if *count == self.synced() && segments.unsynced.is_none() {
             return Ok(());
         }
@@ -210,9 +219,7 @@ impl<R: Journaled> Journal<R> {
     /// Returns whether [`Self::sync`] has anything to do.
     pub fn needs_sync(&self) -> bool {
         let writer = self.writer.lock();
-        let has_changed_segment =
-            writer.segments.as_ref().is_some_and(|segments| segments.unsynced.is_some());
-        writer.count + writer.buffer.count > self.synced() || has_changed_segment
+        writer.count + writer.buffer.count > self.synced() || writer.segments.unsynced.is_some()
     }
 
     /// Number of bytes in the present segment.
@@ -223,8 +230,8 @@ impl<R: Journaled> Journal<R> {
     /// Lengths of all segments, by number.
     pub fn segment_lens(&self) -> BTreeMap<u64, u64> {
         let writer = self.writer.lock();
-        let Some(segments) = &writer.segments else { return BTreeMap::new() };
-        segments
+        writer
+            .segments
             .earlier
             .iter()
             .map(|(number, len)| (*number, *len))
@@ -234,12 +241,12 @@ impl<R: Journaled> Journal<R> {
 
     /// Removes the segments before this one.
     pub fn free_before(&self, first: u64) {
-        // The lock is released at the end of this statement, so that appends don't wait for the removal of files.
-        let freed = self.writer.lock().segments.as_mut().map(|segments| {
-            let kept = segments.earlier.split_off(&first);
-            std::mem::replace(&mut segments.earlier, kept)
-        });
-        freed.into_iter().flat_map(BTreeMap::into_keys).for_each(|number| free(&self.dir, number));
+        let mut writer = self.writer.lock();
+        let kept = writer.segments.earlier.split_off(&first);
+        let freed = std::mem::replace(&mut writer.segments.earlier, kept);
+        // Appends must not wait for the removal of files.
+        drop(writer);
+        freed.into_keys().for_each(|number| free(&self.dir, number));
     }
 
     /// Copies the segments into another directory. None may be freed during the copy.
@@ -255,7 +262,7 @@ impl<R: Journaled> Journal<R> {
     }
 }
 
-impl<R: Journaled> JournalWriter<R> {
+impl JournalWriter {
     /// The present file is the empty last segment of the manifest.
     fn begin_segment(
         &mut self,
@@ -268,8 +275,8 @@ impl<R: Journaled> JournalWriter<R> {
         let number = manifest.last;
         self.number = number;
         self.len = 0;
-        self.buffer.segment = Some(number);
-        self.segments = Some(Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 });
+        self.buffer.segment = number;
+        self.segments = Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 };
         self.end_mark.begin_segment(dir, manifest);
         self.append(&stamp(START, salt, number, self.count))
     }
@@ -306,7 +313,7 @@ pub fn free(dir: &DataDir, number: u64) {
     let file = file_name(number);
     if let Err(error) = dir.remove(&file) {
         // The next run tries again.
-        tracing::debug!(target: LOG_TARGET, file, %error, "old segment not removed");
+        tracing::debug!(file, %error, "old segment not removed");
     }
 }
 

@@ -47,8 +47,8 @@ impl TestReplica {
 }
 
 impl Journaled for TestReplica {
-    fn write_to_journal(&self, journal: &mut RecordBuffer, _is_saved_next: bool) -> bool {
-        self.write_for_sync(journal).is_some()
+    fn write_to_journal(&self, journal: &mut RecordBuffer) {
+        self.write_for_sync(journal);
     }
 
     fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber> {

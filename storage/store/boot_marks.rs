@@ -13,7 +13,7 @@ use tumen_core::ids::Boot;
 use tumen_core::storage::StoreMark;
 
 use super::{Backing, Batch, Keyspace, Store, StoreError};
-use crate::compat::boot_mark;
+use crate::migrations::boot_mark;
 
 const KEY: &[u8] = b"boot-marks";
 /// Maximum number of marks that are kept for boots with a lease. As many are kept for the other boots, so a crash loop

@@ -18,8 +18,6 @@ use tumen_core::ids::{Boot, StoreId};
 
 use super::{Batch, Keyspace, NodeRecord, record};
 
-const LOG_TARGET: &str = "tumen_actors::store::commit_mark";
-
 /// Key of the commit's number in the store.
 pub(super) const KEY: &[u8] = b"commit";
 
@@ -91,7 +89,6 @@ impl MarkWriter {
         if !self.has_warned {
             self.has_warned = true;
             tracing::warn!(
-                target: LOG_TARGET,
                 file = %self.path.display(), %error,
                 "cannot write the commit mark, retrying with each commit"
             );

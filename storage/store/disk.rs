@@ -36,8 +36,6 @@ use super::record::{self, Batch, Change, Keyspace, ScannedRecord};
 use super::write_counters::WriteCounters;
 use super::{DataDir, FailedSync, NodeRecord, REPLICAS_FILE_NAME, rollback};
 
-const LOG_TARGET: &str = "tumen_actors::store::disk";
-
 /// Maximum number of batches that wait for the thread. Further callers wait for capacity.
 const WAITING_MAX: usize = 1024;
 /// The most bytes in one transaction, unless a single batch has more.
@@ -102,7 +100,6 @@ impl Disk {
                 file_creation::remove_unfinished(&path).map_err(|error| io_error(&path, &error))?;
                 if private_files::is_open_to_others(&path) {
                     tracing::warn!(
-                        target: LOG_TARGET,
                         file = %path.display(),
                         "every user of this machine can read this file; `chmod -R o= {}` keeps them out",
                         data_dir.display()
@@ -419,7 +416,7 @@ impl Writer {
             self.write_counters.times.lock().record(begun.elapsed());
         }
         if let Err(error) = &result {
-            tracing::error!(target: LOG_TARGET, %error, "store write failed, the store accepts no further writes");
+            tracing::error!(%error, "store write failed, the store accepts no further writes");
             self.failed = Some(error.clone());
         }
         result
@@ -521,7 +518,7 @@ fn rewrite_after_failure(data_dir: &Path, name: &str) -> Result<(), StoreError> 
     if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
         return Err(StoreError::Locked { path });
     }
-    tracing::warn!(target: LOG_TARGET, file = name, "a write of the last run failed, writing the file again");
+    tracing::warn!(file = name, "a write of the last run failed, writing the file again");
     // The mark is removed last, so that if this start is interrupted, the next one writes the file again (K3).
     let rewritten = dir.rewrite(name).and_then(|()| failed.clear());
     // Closing would leave the lock with a child process that another thread is starting.
@@ -560,7 +557,7 @@ fn open_existing(path: &Path, commit_mode: CommitMode) -> Result<Option<(Databas
         },
         Ok(_) => {}
     }
-    tracing::info!(target: LOG_TARGET, file = %path.display(), "store file is empty, creating a new one");
+    tracing::info!(file = %path.display(), "store file is empty, creating a new one");
     fs::remove_file(path).map_err(|error| io_error(path, &error))?;
     Ok(None)
 }

@@ -8,8 +8,6 @@ use std::io;
 
 use super::DataDir;
 
-const LOG_TARGET: &str = "tumen_actors::store::failed_sync";
-
 /// The mark of one file, or of the journal.
 pub struct FailedSync<'a> {
     dir: &'a DataDir,
@@ -26,7 +24,6 @@ impl<'a> FailedSync<'a> {
     pub fn set(&self) {
         if let Err(error) = self.dir.create(&self.name) {
             tracing::error!(
-                target: LOG_TARGET,
                 file = %self.dir.path_of(&self.name).display(), %error,
                 "failed write cannot be recorded: restart the machine before you start this node again"
             );

@@ -17,8 +17,6 @@ use tumen_core::ids::Boot;
 
 use super::error::{StoreError, io_error};
 
-const LOG_TARGET: &str = "tumen_actors::store::file_creation";
-
 /// Suffix of a file without a first commit.
 const UNFINISHED: &str = ".new";
 /// Range of lengths of such a file. The database extends it to at least this length before it writes anything.
@@ -81,7 +79,7 @@ pub(super) fn remove_unfinished(file: &Path) -> io::Result<()> {
             .and_then(|rest| rest.strip_prefix('.')?.strip_suffix(UNFINISHED))
             .is_some_and(|run| !run.is_empty() && run.bytes().all(|byte| byte.is_ascii_hexdigit()));
         if is_unfinished {
-            tracing::info!(target: LOG_TARGET, file = %entry.path().display(), "removing an unfinished file of an earlier start");
+            tracing::info!(file = %entry.path().display(), "removing an unfinished file of an earlier start");
             remove(&entry.path())?;
         }
     }

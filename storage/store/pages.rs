@@ -25,13 +25,13 @@ const KEY_LEN_MAX: usize = 64;
 const VALUE_LEN_MAX: usize = 32 << 20;
 
 /// The place of a value in the file.
-struct Place {
+struct Location {
     at: u64,
     len: usize,
 }
 
 /// The places of a key's values, by their checksums.
-type Versions = BTreeMap<Vec<u8>, Place>;
+type Versions = BTreeMap<Vec<u8>, Location>;
 
 /// The intact records of a file. Their values stay on the disk.
 pub struct Pages {
@@ -71,7 +71,7 @@ impl Pages {
             };
             let sealed = self.read(at + value.start as u64, value.len())?;
             if let Some(space) = spaces.iter().find(|space| record::unseal(**space, key, &sealed).is_some()) {
-                let place = Place { at: at + value.start as u64, len: sealed.len() };
+                let place = Location { at: at + value.start as u64, len: sealed.len() };
                 let versions = self.records.entry(*space).or_default().entry(key.to_vec()).or_default();
                 versions.insert(sealed[..CHECKSUM_LEN].to_vec(), place);
                 intact_len = value.end;

@@ -284,13 +284,13 @@ async fn acknowledged_writes_are_never_lost_unnoticed_when_the_disk_changes_a_by
     let open = |dir: &Path| Store::open_replicas(dir, &name(), &Clock::system());
     let (records, struck) = struck(open(dir.path())).await;
     let mut torn = 0;
-    let mut refused = 0;
+    let mut rejected = 0;
     let mut whole = 0;
     for (number, bytes) in struck.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(REPLICAS_FILE_NAME), bytes).unwrap();
         let Ok(store) = open(dir.path()) else {
-            refused += 1;
+            rejected += 1;
             continue;
         };
         match store.previous() {
@@ -302,14 +302,14 @@ async fn acknowledged_writes_are_never_lost_unnoticed_when_the_disk_changes_a_by
             other => panic!("{other:?}"),
         }
     }
-    assert!(torn > 0 && refused > 0 && whole > 0, "{torn} {refused} {whole}");
+    assert!(torn > 0 && rejected > 0 && whole > 0, "{torn} {rejected} {whole}");
 }
 
 #[tokio::test]
 async fn a_torn_file_with_votes_is_rejected_and_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let (records, struck) = struck(open(dir.path())).await;
-    let mut refused = 0;
+    let mut rejected = 0;
     let mut whole = 0;
     for (number, bytes) in struck.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
@@ -325,11 +325,11 @@ async fn a_torn_file_with_votes_is_rejected_and_not_changed() {
                 assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
                 // A second attempt finds the same, and not an older state that looks valid.
                 assert!(matches!(open(dir.path()), Err(StoreError::Damaged { .. })));
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    assert!(refused > 0 && whole > 0, "{refused} {whole}");
+    assert!(rejected > 0 && whole > 0, "{rejected} {whole}");
 }
 
 #[tokio::test]
@@ -380,7 +380,7 @@ async fn a_changed_page_is_an_error_before_and_after_the_file_is_opened_and_spar
     let records = written(whole.path()).await;
     let bytes = std::fs::read(whole.path().join(FILE_NAME)).unwrap();
     let pages = (0..bytes.len()).step_by(4096).filter(|at| bytes[*at] != 0);
-    let mut refused = 0;
+    let mut rejected = 0;
     for at in pages.take(20).flat_map(|page| [page, page + 3, page + 6]) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);
@@ -393,11 +393,11 @@ async fn a_changed_page_is_an_error_before_and_after_the_file_is_opened_and_spar
         );
         match open(dir.path()) {
             Ok(store) => assert_eq!(all(&store), records, "at {at}"),
-            Err(StoreError::Damaged { .. }) => refused += 1,
+            Err(StoreError::Damaged { .. }) => rejected += 1,
             Err(error) => panic!("at {at}: {error}"),
         }
     }
-    assert!(refused > 5, "{refused}");
+    assert!(rejected > 5, "{rejected}");
 
     let store = open(whole.path()).unwrap();
     let path = store.path().unwrap();

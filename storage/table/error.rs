@@ -5,8 +5,6 @@ use std::io;
 use rustix::io::Errno;
 use tumen_core::partitions::request::CallError;
 
-const LOG_TARGET: &str = "tumen_actors::table::error";
-
 /// Reason why a table could not be read or written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
@@ -74,7 +72,7 @@ fn is_shortage(error: &io::Error) -> bool {
 /// The caller retries for as long as a repair or another replica can help.
 impl From<TableError> for CallError {
     fn from(error: TableError) -> Self {
-        tracing::debug!(target: LOG_TARGET, %error, "table read failed");
+        tracing::debug!(%error, "table read failed");
         match error {
             TableError::Lost(_) => Self::WorkerFailed(error.to_string().into()),
             _ => Self::NotReady,

@@ -20,8 +20,6 @@ use super::error::{Result, TableError};
 use super::file::{File, KeyBounds};
 use crate::store::{DataDir, TableWork};
 
-const LOG_TARGET: &str = "tumen_actors::table::files";
-
 /// Number of threads that read files for requests.
 const READERS: usize = 8;
 /// Length of the cells after which a run continues in another file. A file's index is in memory while it is written.
@@ -312,7 +310,7 @@ impl TableFiles {
     fn remove(&self, id: u64) {
         if let Err(error) = self.engine.remove(id) {
             // The next run tries again.
-            tracing::debug!(target: LOG_TARGET, file = file_name(id), %error, "old table file not removed");
+            tracing::debug!(file = file_name(id), %error, "old table file not removed");
         }
     }
 }

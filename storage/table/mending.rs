@@ -107,7 +107,7 @@ impl Table {
     }
 
     /// Continues without the unreadable rows at the beginning of a range. Returns the first key behind that part.
-    pub fn give_up(&self, range: &KeyRange) -> Result<Vec<u8>> {
+    pub fn abandon(&self, range: &KeyRange) -> Result<Vec<u8>> {
         let rows = self.committed();
         let sequence = rows.stored().and_then(|stored| stored.runs.first()).map_or(0, |run| run.sequence);
         let mut page = rows.read_page(range)?;

@@ -212,7 +212,7 @@ fn damaged_bytes_are_rejected_or_usable() {
     let changes: Vec<_> = (0..40).map(|_| change(&mut model, &mut random)).collect();
     table.apply(None, changes.iter().map(|(part, bytes)| (*part, &**bytes))).unwrap();
     let snapshot = table.committed().encode_entities().unwrap();
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..20_000 {
         let mut bytes = snapshot.clone();
         let (part, mut change) = changes[random.random_range(0..40)].clone();
@@ -231,8 +231,8 @@ fn damaged_bytes_are_rejected_or_usable() {
                     all(read.entities("", "")).iter().all(|one| one.collections().all(|id| one.owns(id)))
                 );
             }
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
         }
     }
-    assert!(refused > 5000, "{refused}");
+    assert!(rejected > 5000, "{rejected}");
 }

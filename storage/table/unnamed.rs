@@ -29,7 +29,7 @@ struct Found {
     run: Arc<Run>,
     /// The key of one of its entities or values.
     key: Option<Vec<u8>>,
-    has_letters: bool,
+    has_sent_messages: bool,
     /// Newest version of its values.
     version: Option<u64>,
     modified: Option<SystemTime>,
@@ -49,7 +49,7 @@ impl UnnamedFiles {
     pub fn rows(&self, is_own_key: impl Fn(&[u8]) -> bool) -> Option<Rows> {
         // Items are reached only through their entity, so those of other partitions do no harm. Messages would be
         // doubled.
-        let is_own = |file: &&Found| file.key.as_deref().map_or(!file.has_letters, &is_own_key);
+        let is_own = |file: &&Found| file.key.as_deref().map_or(!file.has_sent_messages, &is_own_key);
         let mut own: Vec<&Found> = self.found.iter().filter(is_own).collect();
         own.iter().find(|file| file.key.is_some())?;
         // Unlike times, versions survive merges and copies.
@@ -78,8 +78,13 @@ impl Found {
         stored.check_files(|_| true).ok()?;
         let mut cells = Readable::of(&stored).ok()?.cells(&[cell::ENTITY]).map_while(Result::ok).peekable();
         cells.peek()?;
-        let mut found =
-            Self { run, key: None, has_letters: false, version: None, modified: metadata.modified().ok() };
+        let mut found = Self {
+            run,
+            key: None,
+            has_sent_messages: false,
+            version: None,
+            modified: metadata.modified().ok(),
+        };
         cells.for_each(|cell| found.note(&cell));
         Some(found)
     }
@@ -95,7 +100,7 @@ impl Found {
             [cell::ENTITY, id @ ..] if self.key.is_none() => {
                 self.key = std::str::from_utf8(id).ok().and_then(split_id).map(|(_, key)| key.into());
             }
-            other => self.has_letters |= cell::collection_of(other).is_some_and(is_message_location),
+            other => self.has_sent_messages |= cell::collection_of(other).is_some_and(is_message_location),
         }
     }
 }

@@ -161,7 +161,8 @@ fn three_processes_are_one_cluster() {
     // Every node and every user of the library compute the same partition for a key.
     for n in 0..10_000 {
         let key = format!("any:{n}");
-        let computed = tumen::Partitioner::Hash.partition_of(key.as_bytes(), PARTITIONS as u32).unwrap();
+        let computed =
+            tumen::partitions::Partitioner::Hash.partition_of(key.as_bytes(), PARTITIONS as u32).unwrap();
         let partition = [&one, &two, &three][n % 3].get(&format!("/partitions/key?key={key}")).json();
         assert_eq!(partition["id"], json!(format!("partition-{computed}")), "{key}");
     }

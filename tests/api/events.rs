@@ -4,8 +4,8 @@ use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use tumen::cluster::{ClusterEvent, EventKind};
 use tumen::prelude::*;
-use tumen::{ClusterEvent, EventKind};
 use tumen_harness::PATIENCE;
 use tumen_harness::own_process;
 
@@ -58,7 +58,7 @@ async fn listeners_that_panic_or_sleep_harm_nobody() {
     let mut number = 0_u32;
     let mut numbers = Vec::new();
     while numbers.last().is_none_or(|last| *last < 4_200) {
-        let sets = (0..50).map(|more| node.set_cluster_wide("number", number + more));
+        let sets = (0..50).map(|more| node.cluster_config().set("number", number + more));
         for set in futures_util::future::join_all(sets).await {
             set.unwrap();
         }
@@ -84,7 +84,7 @@ async fn listeners_that_panic_or_sleep_harm_nobody() {
 
     // A subscription receives the numbered events from now on, with the same numbers and ids.
     let mut events = node.subscribe::<ClusterEvent>();
-    let written = node.set_cluster_wide("subscribed", true).await.unwrap();
+    let written = node.cluster_config().set("subscribed", true).await.unwrap();
     let update = loop {
         let event = tokio::time::timeout(PATIENCE, events.next()).await.unwrap().unwrap();
         if matches!(&event.kind, EventKind::ConfigUpdated { key, .. } if key == "subscribed") {

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use tumen::NodeName;
+use tumen::cluster::NodeName;
 use tumen::kv::{Get, Put, Value};
 use tumen::prelude::*;
 use tumen_harness::own_process;
@@ -120,15 +120,15 @@ async fn a_living_node_that_was_marked_as_down_returns_by_command_and_by_itself(
         })
     };
 
-    node.node_down(&NodeName::new("node-2").unwrap());
+    node.admin().node_down(&NodeName::new("node-2").unwrap());
     assert!(sees(&node, &[], PATIENCE).await, "it is missing at once");
-    node.node_up(&address);
+    node.admin().node_up(&address);
     assert!(
         sees(&node, &["node-2"], Duration::from_millis(1500)).await,
         "whoever knows better brings it back"
     );
 
-    node.node_down(&NodeName::new("node-2").unwrap());
+    node.admin().node_down(&NodeName::new("node-2").unwrap());
     assert!(sees(&node, &[], PATIENCE).await);
     assert!(sees(&node, &["node-2"], PATIENCE).await, "it lives, and comes back by itself");
     assert!(!asking.is_finished(), "every call was answered");
@@ -147,9 +147,10 @@ async fn a_call_in_flight_on_a_killed_node_fails_at_once_and_names_the_cause() {
     assert!(sees(&node, &["node-2"], PATIENCE).await);
     tokio::time::timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
     let partition = loop {
-        let served_there =
-            |one: &tumen::Partition| one.primary_node.as_ref().is_some_and(|name| name.as_str() == "node-2");
-        if let Some(one) = node.list_partitions().into_iter().find(served_there) {
+        let served_there = |one: &tumen::partitions::Partition| {
+            one.primary_node.as_ref().is_some_and(|name| name.as_str() == "node-2")
+        };
+        if let Some(one) = node.admin().list_partitions().into_iter().find(served_there) {
             break one.id;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -5,8 +5,8 @@
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
+use tumen::admin::replica_check::Verdict;
 use tumen::prelude::*;
-use tumen::replica_check::Verdict;
 use tumen_harness::own_process;
 
 /// Environment variable that makes this process run as a node, with the address to join.
@@ -114,11 +114,12 @@ async fn on_handover_runs_and_replicas_are_compared() {
     let node = start("node-1", None, 2).await;
     let _other = Process::start(node.address());
     tokio::time::timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
-    let led_by = |name: &str| -> Vec<tumen::Partition> {
-        let leads = |p: &tumen::Partition| p.primary_node.as_ref().is_some_and(|n| n.as_str() == name);
-        node.list_partitions().into_iter().filter(leads).collect()
+    let led_by = |name: &str| -> Vec<tumen::partitions::Partition> {
+        let leads =
+            |p: &tumen::partitions::Partition| p.primary_node.as_ref().is_some_and(|n| n.as_str() == name);
+        node.admin().list_partitions().into_iter().filter(leads).collect()
     };
-    for partition in node.list_partitions() {
+    for partition in node.admin().list_partitions() {
         assert_eq!(node.call_partition(partition.id, Write("begun".into())).await.unwrap(), 1);
     }
     // Primaries move to a node only after all replicas there are valid.
@@ -132,20 +133,23 @@ async fn on_handover_runs_and_replicas_are_compared() {
         node.call_partition(partition.id, Read).await.unwrap();
     }
 
-    let found = tokio::time::timeout(PATIENCE, node.full_sync_everywhere()).await.unwrap().unwrap();
+    let found = tokio::time::timeout(PATIENCE, node.admin().full_sync_everywhere()).await.unwrap().unwrap();
     assert!(found.is_equal(), "{found:?}");
     assert_eq!(found.report.partitions.len(), 8);
-    let own = node.full_sync().await.unwrap();
+    let own = node.admin().full_sync().await.unwrap();
     assert_eq!(own.partitions.len(), led_by("node-1").len(), "what this node leads");
     let moving = led_by("node-2");
-    let pushed = node.push_partition(moving[0].id).await.unwrap();
+    let pushed = node.admin().push_partition(moving[0].id).await.unwrap();
     let copies: Vec<_> =
         pushed.report.partitions[0].copies.iter().map(|c| (c.node.as_str(), c.verdict)).collect();
     assert_eq!(copies, [("node-1", Verdict::Equal)]);
-    assert!(matches!(node.push_partition(tumen::PartitionId::user(8)).await, Err(Error::NotFound(_))));
-    assert_eq!(node.moves().await, (vec![], vec![]));
+    assert!(matches!(
+        node.admin().push_partition(tumen::partitions::PartitionId::user(8)).await,
+        Err(Error::NotFound(_))
+    ));
+    assert_eq!(node.admin().moves().await, (vec![], vec![]));
 
-    node.drain_node("node-2".parse().unwrap(), false).await.unwrap();
+    node.admin().drain_node("node-2".parse().unwrap(), false).await.unwrap();
     for before in moving {
         let lines = node.call_partition(before.id, Read).await.unwrap();
         let printed = format!("node-2 handed over {} in epoch {}", before.name, before.epoch);

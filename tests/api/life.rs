@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
+use tumen::CallOptions;
 use tumen::assignment::{AssignError, Layout, Problem, Strategy};
+use tumen::cluster::CreatePolicy;
 use tumen::kv::Get;
 use tumen::prelude::*;
-use tumen::{CallOptions, CreatePolicy};
 
 use tumen_harness::own_process;
 use tumen_harness::raw_http::{PATIENCE, ask, listen, next_event};
@@ -46,11 +47,11 @@ async fn a_node_stops_and_another_one_starts_in_the_same_process() {
     assert_eq!(unready.refused(), "not_ready");
     assert!(unready.text().contains("POST /partitions"), "{}", unready.text());
     assert_eq!(get("/health").await.status, 200);
-    let replicas = node.get_replicas(7).unwrap();
+    let replicas = node.admin().get_replicas(7).unwrap();
     assert_eq!((replicas.primary_node.as_ref(), replicas.provisional), (Some(node.name()), true));
-    assert!(node.get_replicas(8).is_err());
+    assert!(node.admin().get_replicas(8).is_err());
     assert_eq!(node.live_nodes(), [node.name().clone()]);
-    assert!(node.list_partitions().is_empty() && node.snapshot().is_none());
+    assert!(node.admin().list_partitions().is_empty() && node.snapshot().is_none());
     assert_eq!(node.partition_for_key("a").unwrap_err().code(), "no_plan");
     assert_eq!(get("/partitions").await.json(), json!({"partitions": [], "count": 0}));
     assert_eq!(get("/partitions/key?key=a").await.refused(), "no_plan");
@@ -141,16 +142,16 @@ async fn a_node_stops_and_another_one_starts_in_the_same_process() {
     let lawless = Arc::new(AtomicBool::new(false));
     let last = builder("node-3").own_strategy(Own { lawless: Arc::clone(&lawless) }).start().await.unwrap();
     let version = loop {
-        match last.create_partitions().await {
+        match last.admin().create_partitions().await {
             Err(error) if error.is_safe_to_retry() => {}
             created => break created.unwrap().version,
         }
     };
     assert_eq!(last.snapshot().unwrap().users().spec.strategy, "own");
     lawless.store(true, Ordering::SeqCst);
-    let refused = last.rebalance_partitions().await.unwrap_err();
+    let refused = last.admin().rebalance_partitions().await.unwrap_err();
     assert!(refused.code() == "strategy" && refused.to_string().contains("own"), "{refused}");
-    assert_eq!((refused.changed(), last.current_epoch()), (Some(false), version));
+    assert_eq!((refused.changed(), last.admin().current_epoch()), (Some(false), version));
     last.stop().await;
 }
 

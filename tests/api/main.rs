@@ -19,7 +19,6 @@ mod life;
 mod local_messages;
 mod lone_node;
 mod names;
-mod old_names;
 mod one_node;
 mod pubsub;
 mod socket_upgrades;

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
-use tumen::names::{NameFailure, Placement, PlacementRequest, Reason, Refused, Restart};
+use tumen::ChildSpec;
+use tumen::names::{NameEvent, NameFailure, Placement, PlacementRequest, Reason, Refused, Restart};
+use tumen::node::Subscription;
 use tumen::prelude::*;
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
-use tumen::{ChildSpec, NameEvent, Subscription};
 use tumen_harness::own_process;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -254,11 +255,12 @@ async fn children_and_actors_are_found_by_their_names() {
     // Other starts are rejected, or their children end as ordered.
     let taken = node.start_child::<Billing>("billing", "USD".into()).await.unwrap_err();
     assert!(matches!(taken, Error::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))), "{taken}");
-    for (currency, says, code) in
-        [("", "should not run", "ignored"), ("XXX", "there is no such currency", "start_failed")]
-    {
+    for (currency, says, code, changed) in [
+        ("", "should not run", "ignored", Some(false)),
+        ("XXX", "there is no such currency", "start_failed", None),
+    ] {
         let cause = node.start_child::<Billing>("other", currency.into()).await.unwrap_err();
-        assert!(cause.to_string().contains(says) && cause.changed() == Some(false), "{cause}");
+        assert!(cause.to_string().contains(says) && cause.changed() == changed, "{cause}");
         assert_eq!((cause.code(), cause.is_safe_to_retry()), (code, false));
         assert!(node.which_children("other", 1).is_empty(), "nothing is tracked");
         match next_release(&mut events, "other").await {

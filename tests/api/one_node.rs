@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use tumen::CallOptions;
 use tumen::kv::{Get, Put};
+use tumen::partitions::PartitionId;
 use tumen::prelude::*;
-use tumen::{CallOptions, PartitionId};
 
 use tumen_harness::raw_http::{Answer, PATIENCE, listen, next_event, read_answer};
 
@@ -178,30 +179,30 @@ fn a_worker_that_panics_is_started_anew_and_others_do_not_notice() {
 #[test]
 fn queries_about_partitions_and_nodes_are_answered() {
     let node = &*NODE;
-    assert_eq!(node.list_partitions().len(), 16);
+    assert_eq!(node.admin().list_partitions().len(), 16);
     let partition = node.partition_for_key("user:1001").unwrap();
-    assert_eq!(node.partition(&partition.name).unwrap(), partition);
+    assert_eq!(node.admin().partition(&partition.name).unwrap(), partition);
     assert_eq!(partition.primary_node.as_ref(), Some(node.name()));
-    assert_eq!(node.partitions_for_node("node-1").unwrap().len(), 16);
-    assert!(matches!(node.partitions_for_node("node-2"), Err(Error::NotFound(_))));
-    assert!(matches!(node.partition("partition-16"), Err(Error::NotFound(_))));
-    let stats = node.partition_stats();
+    assert_eq!(node.admin().partitions_for_node("node-1").unwrap().len(), 16);
+    assert!(matches!(node.admin().partitions_for_node("node-2"), Err(Error::NotFound(_))));
+    assert!(matches!(node.admin().partition("partition-16"), Err(Error::NotFound(_))));
+    let stats = node.admin().partition_stats();
     assert_eq!((stats.total_partitions, stats.partitions_per_node[node.name()]), (16, 16));
-    let replicas = node.get_replicas(3).unwrap();
+    let replicas = node.admin().get_replicas(3).unwrap();
     assert_eq!((replicas.primary_node.as_ref(), replicas.provisional), (Some(node.name()), false));
-    assert!(node.get_replicas(16).is_err());
+    assert!(node.admin().get_replicas(16).is_err());
     assert_eq!(node.live_nodes(), [node.name().clone()]);
-    node.node_down(node.name());
+    node.admin().node_down(node.name());
     assert_eq!(node.live_nodes(), [node.name().clone()], "of itself a node does not believe it");
-    assert_eq!(node.replication_mode(), Mode::Sync);
-    assert_eq!(node.current_epoch(), node.snapshot().unwrap().version);
+    assert_eq!(node.admin().replication_mode(), Mode::Sync);
+    assert_eq!(node.admin().current_epoch(), node.snapshot().unwrap().version);
     RUNTIME.block_on(async {
-        let version = node.current_epoch();
-        let again = node.create_partitions().await.unwrap();
+        let version = node.admin().current_epoch();
+        let again = node.admin().create_partitions().await.unwrap();
         assert_eq!((again.version, again.changed), (version, false), "they are there already");
-        let done = node.rebalance_partitions().await.unwrap();
+        let done = node.admin().rebalance_partitions().await.unwrap();
         assert_eq!((done.changed, done.version, done.certificate.moved), (false, version, 0));
-        let preview = node.preview(2, Vec::new()).await.unwrap();
+        let preview = node.admin().preview(2, Vec::new()).await.unwrap();
         assert_eq!(preview.certificate.moved, preview.certificate.lower_bound);
         assert!(!preview.moves.is_empty());
         let mut snapshots = node.subscribe::<AssignmentsUpdated>();
@@ -378,7 +379,7 @@ fn shapes_are_exact() {
     assert_eq!(get("/health").json(), json!({"status": "alive", "name": "node-1", "boot": boot}));
     assert_eq!(get("/ready").json(), json!({"ready": true}));
     let partition = |index: u32| {
-        let epoch = NODE.partition(&format!("partition-{index}")).unwrap().epoch.0;
+        let epoch = NODE.admin().partition(&format!("partition-{index}")).unwrap().epoch.0;
         json!({"id": format!("partition-{index}"), "primary_node": "node-1", "replica_nodes": [], "epoch": epoch})
     };
     let all: Vec<Value> = (0..16).map(partition).collect();
@@ -445,7 +446,10 @@ fn answers_carry_tags() {
 #[test]
 fn events_are_numbered_and_start_with_the_current_snapshot() {
     let (id, data) = next_event(&mut listen(address()));
-    assert_eq!((&data["event"], &data["version"]), (&json!("snapshot"), &json!(NODE.current_epoch().0)));
+    assert_eq!(
+        (&data["event"], &data["version"]),
+        (&json!("snapshot"), &json!(NODE.admin().current_epoch().0))
+    );
     assert!(id.starts_with(&format!("{:x}-", NODE.id().boot.0)));
 }
 
@@ -497,7 +501,7 @@ fn all_errors_are_reported_at_once() {
     let refused = RUNTIME.block_on(twice.start()).unwrap_err();
     assert!(refused.to_string().contains("kv is registered twice"), "{refused}");
     // `kv` cannot merge the values that the two sides of a split cluster have written.
-    let keeps = Node::builder("shop", "node-2").consistency(tumen::SplitPolicy::Available).kv();
+    let keeps = Node::builder("shop", "node-2").consistency(tumen::cluster::SplitPolicy::Available).kv();
     let refused = RUNTIME.block_on(keeps.start()).unwrap_err();
     assert!(matches!(&refused, Error::Unmergeable { kinds } if *kinds == ["kv"]), "{refused}");
     assert_eq!((refused.code(), refused.to_string().contains(".merges()")), ("workers", true), "{refused}");

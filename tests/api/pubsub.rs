@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::json;
 use tumen::TopicEvent;
-use tumen::node::CastReport;
 use tumen::prelude::*;
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use tumen::topics::CastReport;
 use tumen_harness::own_process;
 
 /// Environment variable with the cluster address that the other process joins.
@@ -40,7 +40,7 @@ struct Sensor {
 }
 
 enum SensorMsg {
-    Topic(TopicEvent<Price>, tumen::DeliveryPermit),
+    Topic(TopicEvent<Price>, tumen::topics::DeliveryPermit),
     Load(RpcReplyPort<u64>),
 }
 
@@ -129,7 +129,7 @@ fn topics_and_groups_reach_other_processes_by_code_http_and_by_hand() {
         let node = builder("node-1").http("127.0.0.1:0").start().await.unwrap();
         node.ready().await.unwrap();
         let sensors = node.group::<Load>("sensors").unwrap();
-        assert!(sensors.members().is_empty() && node.groups().is_empty() && node.topics().is_empty());
+        assert!(sensors.members().is_empty() && node.admin().groups().is_empty() && node.admin().topics().is_empty());
         assert_eq!(sensors.ask(Load).await.unwrap().replies.len(), 0, "nobody is asked");
         let other = own_process::command()
             .env(JOIN, node.address())
@@ -145,7 +145,7 @@ fn topics_and_groups_reach_other_processes_by_code_http_and_by_hand() {
 
         // From Rust: the actor in the other process receives and counts the messages.
         let prices = node.topic::<Price>("prices").unwrap();
-        until("it is known who listens", || node.topics().iter().any(|seen| !seen.remote.is_empty())).await;
+        until("it is known who listens", || node.admin().topics().iter().any(|seen| !seen.remote.is_empty())).await;
         let mut subscription = prices.subscribe();
         for cents in 1..=100 {
             let published = prices.publish(&price(cents)).await.unwrap();
@@ -199,9 +199,9 @@ fn topics_and_groups_reach_other_processes_by_code_http_and_by_hand() {
 
         drop(other);
         until("members of a process that is gone are none", || sensors.members() == [hosted.remote()]).await;
-        until("nobody is sent to", || node.topics().iter().all(|seen| seen.remote.is_empty())).await;
+        until("nobody is sent to", || node.admin().topics().iter().all(|seen| seen.remote.is_empty())).await;
         own.stop(None);
-        until("who ended is no member", || node.groups().is_empty()).await;
+        until("who ended is no member", || node.admin().groups().is_empty()).await;
         node.stop().await;
         assert!(matches!(sensors.ask(Load).await, Err(Error::Stopped)));
         assert!(matches!(sensors.join(&hosted), Err(Error::Stopped)));

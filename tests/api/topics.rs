@@ -6,7 +6,8 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use tumen::prelude::*;
-use tumen::{Overflow, Topic, TopicEvent, TopicSubscription};
+use tumen::topics::{Overflow, TopicSubscription};
+use tumen::{Topic, TopicEvent};
 use tumen_harness::own_process;
 
 /// Environment variable with the cluster address that the other process joins.
@@ -171,8 +172,10 @@ async fn two(node: &Node) {
 
     let asked = node.topic::<Price>("asked").unwrap();
     let mut replies = node.topic::<Price>("said").unwrap().subscribe();
-    until(|| node.topics().iter().any(|seen| seen.topic.as_str() == "asked" && !seen.remote.is_empty()))
-        .await;
+    until(|| {
+        node.admin().topics().iter().any(|seen| seen.topic.as_str() == "asked" && !seen.remote.is_empty())
+    })
+    .await;
     let confirmed = asked.publish_confirmed(&price(1000), PATIENCE).await.unwrap();
     assert_eq!((confirmed.local, confirmed.remote, confirmed.nodes, confirmed.silent), (0, 1, 1, Vec::new()));
     assert_eq!(next(&mut replies).await, TopicEvent::Said { from: from.clone(), value: price(1001) });

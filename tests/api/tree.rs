@@ -80,9 +80,9 @@ async fn a_node_discovers_others_and_runs_in_another_supervision_tree() {
     let nobody = ports::listen().local_addr().unwrap().to_string();
     let lost = guest("lost").join([&nobody]).start().await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(300), lost.ready()).await.is_err());
-    let refused = lost.set_seeds(["no address"]).unwrap_err();
+    let refused = lost.admin().set_seeds(["no address"]).unwrap_err();
     assert!(refused.to_string().contains("is not an address"), "{refused}");
-    lost.set_seeds([&address]).unwrap();
+    lost.admin().set_seeds([&address]).unwrap();
     within("the lost one is ready", lost.ready()).await.unwrap();
     lost.stop().await;
 

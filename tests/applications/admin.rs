@@ -1,7 +1,8 @@
 //! `node.admin()` and `node.cluster_config()`, with the types that they return.
 
+use tumen::admin::{Preview, Transfer};
+use tumen::cluster::{ConfigEvent, ExpectedVersion, NotReady};
 use tumen::testing::TestCluster;
-use tumen::{ConfigEvent, ExpectedVersion, NotReady, Preview, Transfer};
 
 use crate::assert_fails;
 
@@ -17,7 +18,7 @@ async fn a_value_of_the_configuration_reaches_every_node() {
     let version = tokio::spawn(writer.set("limits/a", 7)).await.unwrap().unwrap();
     reader.wait_for(version).await.unwrap();
     assert_eq!((reader.get("limits/a").unwrap(), reader.values("limits/").len()), (Some(7), 1));
-    assert_eq!(other.get_cluster_wide("limits/a").unwrap(), Some(7), "the former name");
+    assert_eq!(other.cluster_config().get("limits/a").unwrap(), Some(7), "the former name");
     assert!(matches!(changes.next().await, Some(ConfigEvent::Updated { key, .. }) if key == "limits/a"));
     reader.compare_and_set("limits/a", ExpectedVersion::Version(version), 8).await.unwrap();
     assert_fails(writer.compare_and_set("limits/a", ExpectedVersion::Version(version), 9).await, "version");

@@ -6,9 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
 use tumen::Builder;
-use tumen::names::ScheduledRun;
 use tumen::prelude::*;
-use tumen::tasks::TaskContext;
+use tumen::tasks::{ScheduledRun, TaskContext};
 use tumen::testing::TestCluster;
 
 use crate::{SECOND, assert_fails};
@@ -22,7 +21,7 @@ struct Calls(Arc<Mutex<Vec<Call>>>);
 #[derive(Clone, Debug)]
 struct Call {
     task: String,
-    node: tumen::NodeName,
+    node: tumen::cluster::NodeName,
     token: u64,
     begun_at: Instant,
     dropped_at: Option<Instant>,

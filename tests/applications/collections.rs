@@ -32,17 +32,6 @@ async fn limits_and_mistakes_are_rejected_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn collections_wait_for_the_switch_of_formats() {
-    let cluster = TestCluster::new(3).seed(3).old_format().start(shelves).await;
-    let shelf = cluster.node(0).entity::<Shelf>("ann");
-    shelf.call(Fill(0, 1)).await.unwrap();
-    assert_fails(shelf.call(Fill(1, 1)).await, "tumen cluster upgrade");
-    cluster.upgrade().await;
-    shelf.call(Fill(1, 1)).await.unwrap();
-    assert_eq!(shelf.query(Contents).await.unwrap().queue, ["x"]);
-}
-
-#[tokio::test]
 async fn outside_of_an_entity_collections_are_plain_data() {
     let mut shelf = Shelf::default();
     let mut model = Model::default();

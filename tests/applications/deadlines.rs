@@ -62,15 +62,15 @@ async fn offer<'a>(
     });
 
     let mut answered = Vec::new();
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     for (number, result, took) in join_all(calls).await {
         match result {
             Ok(()) => answered.push(number),
-            Err(Error::Call(CallError::Overloaded)) => refusals.push(took),
+            Err(Error::Call(CallError::Overloaded)) => rejections.push(took),
             Err(err) => panic!("call {number}: {err}"),
         }
     }
-    (answered, refusals)
+    (answered, rejections)
 }
 
 #[tokio::test]
@@ -83,14 +83,14 @@ async fn an_overloaded_actor_keeps_its_rate_and_rejects_the_rest_at_once() {
 
         let begun = Instant::now();
         let quick = |_| actor.seconds_left().map(|left| left.map(drop)).boxed_local();
-        let ((answered, refusals), (_, quick_refusals)) =
+        let ((answered, rejections), (_, quick_refusals)) =
             tokio::join!(offer(200, 10 * MILLI, &work), offer(20, 100 * MILLI, &quick));
 
         let rate = answered.len() as f64 / begun.elapsed().as_secs_f64();
         assert!(rate > 9.5, "{rate}");
         assert_eq!(NOTES.take(), answered, "only the answered calls ran, in order");
         // The 90 calls that came before the overload showed have waited for their turn.
-        let later = &refusals[90..];
+        let later = &rejections[90..];
         assert!(later.iter().all(|took| *took <= 10 * MILLI), "{:?}", later.iter().max());
         assert_eq!(quick_refusals, []);
     });
@@ -128,26 +128,26 @@ async fn a_hasty_lookup_gets_no_patient_job_rejected() {
 async fn the_switch_turns_shedding_off_for_a_kind_or_for_all() {
     let cluster = start(2).await;
     let node = cluster.node(0);
-    let refusals = async || {
+    let rejections = async || {
         sleep(2 * SECOND).await;
         let entity = node.entity::<AnEntity>("k").within(SECOND);
         let child = node.child::<AChild>("k").within(SECOND);
         let entity = join_all((0..20).map(|number| entity.work(number)));
         let child = join_all((0..20).map(|number| child.work(number)));
-        let is_refused = |result: &Result<()>| result.as_ref().is_err_and(|err| err.code() == "overloaded");
-        <[_; 2]>::from(tokio::join!(entity, child)).map(|results| results.iter().any(is_refused))
+        let is_rejected = |result: &Result<()>| result.as_ref().is_err_and(|err| err.code() == "overloaded");
+        <[_; 2]>::from(tokio::join!(entity, child)).map(|results| results.iter().any(is_rejected))
     };
-    assert_eq!(refusals().await, [true, true]);
+    assert_eq!(rejections().await, [true, true]);
 
     let other = cluster.node(1);
     other.admin().set_shedding(Some("entity"), false).await.unwrap();
-    assert_eq!(refusals().await, [false, true]);
+    assert_eq!(rejections().await, [false, true]);
     other.admin().set_shedding(None, false).await.unwrap();
-    assert_eq!(refusals().await, [false, false]);
+    assert_eq!(rejections().await, [false, false]);
 
     other.admin().set_shedding(Some("entity"), true).await.unwrap();
     other.admin().set_shedding(None, true).await.unwrap();
-    assert_eq!(refusals().await, [true, true]);
+    assert_eq!(rejections().await, [true, true]);
 }
 
 #[tokio::test]
@@ -167,9 +167,9 @@ async fn calls_behind_too_many_slow_casts_are_rejected_once_one_has_expired() {
         sleep(1250 * MILLI).await;
         assert_eq!(actor.within(SECOND / 2).work(98).await.unwrap_err().code(), "timeout");
 
-        let (_, refusals) = offer(1, MILLI, &|_| async { actor.within(SECOND / 2).work(99).await }.boxed_local()).await;
-        assert_eq!(refusals.len(), 1);
-        assert!(refusals[0] <= 10 * MILLI, "{refusals:?}");
+        let (_, rejections) = offer(1, MILLI, &|_| async { actor.within(SECOND / 2).work(99).await }.boxed_local()).await;
+        assert_eq!(rejections.len(), 1);
+        assert!(rejections[0] <= 10 * MILLI, "{rejections:?}");
 
         actor.within(4 * SECOND).work(40).await.unwrap();
         assert_eq!(NOTES.take(), Vec::from_iter(0..=40), "a call that fits is served, behind the casts");
@@ -206,9 +206,9 @@ async fn more_rejections_than_a_session_has_numbers_block_no_call() {
     let work = |number| actor.work(number).boxed_local();
     offer(60, MILLI, &work).await;
 
-    let (_, refusals) = offer(5000, MILLI / 10, &work).await;
-    assert!(refusals.len() > 4900);
-    assert!(refusals.iter().all(|took| *took <= 10 * MILLI));
+    let (_, rejections) = offer(5000, MILLI / 10, &work).await;
+    assert!(rejections.len() > 4900);
+    assert!(rejections.iter().all(|took| *took <= 10 * MILLI));
 }
 
 #[tokio::test]

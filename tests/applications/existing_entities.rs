@@ -1,9 +1,10 @@
 //! Messages that never create their entity.
 
 use tokio::time::sleep;
+use tumen::Builder;
+use tumen::entity::Returned;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, Returned};
 
 use crate::SECOND;
 use crate::http_client::http;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tumen::names::ChildSpec;
+use tumen::ChildSpec;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen_core::names::registry::claim::Blameless;

@@ -10,7 +10,6 @@ use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, CallOptions, IdempotencyKey};
 use tumen_core::call_header::WITH_HEADER;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::fields::{Field, Unknown};
 use tumen_core::names::Name;
 
@@ -180,20 +179,6 @@ async fn an_identity_from_code_has_the_same_idempotency_keys_as_over_http() {
         http(&cluster, 0, "POST /entities/room/a/enter", &[BOB, ("idempotency-key", "1")], "").await;
     assert_eq!(repeated.0, 200);
     assert_eq!(room.guests().await.unwrap(), ["ann", "bob"]);
-}
-
-#[tokio::test]
-async fn an_identity_reaches_nodes_without_tagged_fields() {
-    let cluster =
-        TestCluster::new(2).seed(1).start(|node| house(node).hide_feature(Feature::TaggedFields)).await;
-    cluster.node(0).start_child::<Desk>("a", ()).await.unwrap();
-
-    for path in ["entities/room/a/relay", "children/desk/a/ring", "workers/cache/a/look"] {
-        for node in 0..2 {
-            let answer = http(&cluster, node, &format!("POST /{path}"), &[ANN], "").await;
-            assert_eq!(answer, (200, "\"ann\"".into()), "{path} on {node}");
-        }
-    }
 }
 
 #[tokio::test]

@@ -8,7 +8,6 @@ use tumen::prelude::*;
 use tumen::tasks::{Job, JobForm, JobState, RunOutcome, ScheduledRun, TaskContext};
 use tumen::testing::{Operation, TestCluster};
 use tumen::{Builder, Schedule};
-use tumen_core::cluster::feature::Feature;
 
 use crate::http_client::HttpClient;
 use crate::{SECOND, assert_fails};
@@ -358,11 +357,6 @@ async fn impossible_orders_are_rejected() {
     assert_fails(node.admin().pause_job("nothing").await, "there is no job");
     node.admin().pause_job("job").await.unwrap();
     assert_fails(node.admin().run_job("job").await, "is paused");
-
-    let (cluster, world) = start(1, |node| SINGLETON(node).hide_feature(Feature::Jobs)).await;
-    assert_fails(cluster.node(0).admin().pause_job("job").await, "needs tumen 0.1.14");
-    assert_eq!(world.running(), 1);
-    assert_eq!(job(&cluster).state, JobState::Running);
 
     let node = || Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0");
     assert_fails(SINGLETON(node()).task_attempts("job", 3).start().await, "only a `scheduled_task`");

@@ -3,7 +3,8 @@
 use std::cell::Cell;
 
 use tokio::time::sleep;
-use tumen::names::{ChildSpec, ChildState, Name, Restart};
+use tumen::ChildSpec;
+use tumen::names::{ChildState, Name, Restart};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen_core::names::children::ending::Register;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tumen::LeaseReason;
+use tumen::admin::LeaseReason;
 use tumen::testing::TestCluster;
 
 use crate::SECOND;
@@ -40,9 +40,7 @@ async fn a_program_sets_the_lease_and_returns_it_to_automatic() {
 }
 
 #[tokio::test]
-async fn the_first_lease_follows_the_format_and_the_elections() {
-    let old = TestCluster::new(3).seed(1).old_format().start(|node| node).await;
-    assert_lease(&old, 3 * SECOND / 2, LeaseReason::Inherited);
+async fn the_first_lease_follows_the_elections() {
     let slow = TestCluster::new(3).seed(1).start(|node| node.set("election_timeout_max", "1s")).await;
     assert_lease(&slow, 2 * SECOND, LeaseReason::Automatic);
 }

@@ -145,7 +145,7 @@ async fn a_reference_to_a_worker_follows_its_partition() {
     let desk = cluster.node(0).worker::<Desk>("key");
     for primary in [0, 1, 0] {
         let to = cluster.node(primary);
-        to.admin().move_primary_to(tumen::PartitionId::user(0), to.name()).await.unwrap();
+        to.admin().move_primary_to(tumen::partitions::PartitionId::user(0), to.name()).await.unwrap();
         cluster.settle().await;
         assert_eq!(passes_buffer(|bytes| desk.capacity(bytes)).await, primary == 0);
     }

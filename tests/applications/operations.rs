@@ -1,9 +1,8 @@
 //! The test kit's deploys, scaling and other operations.
 
-use tumen::Builder;
-use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::testing::{Operation, TestCluster};
+use tumen::{Builder, ChildSpec};
 
 #[derive(Default)]
 struct Tickets;

@@ -23,8 +23,9 @@ async fn warnings_after_cuts(cluster: TestClusterBuilder, mode: Mode) -> String 
     // With only one subscriber, tracing lets the first thread that reaches a line decide whether anybody wants it.
     let _other = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let mut file = tempfile::tempfile().unwrap();
-    let log =
-        tracing_subscriber::fmt().with_env_filter("tumen_actors::replication::store=warn").with_ansi(false);
+    let log = tracing_subscriber::fmt()
+        .with_env_filter("tumen_actors::replication::store=warn,tumen_storage=warn")
+        .with_ansi(false);
     let _log = tracing::subscriber::set_default(log.with_writer(file.try_clone().unwrap()).finish());
 
     let cluster =
@@ -45,11 +46,6 @@ async fn warnings_after_cuts(cluster: TestClusterBuilder, mode: Mode) -> String 
 #[tokio::test]
 async fn a_cut_that_loses_nothing_causes_no_warning() {
     assert_eq!(warnings_after_cuts(TestCluster::new(3), Mode::Strong).await, "");
-}
-
-#[tokio::test]
-async fn neither_does_a_cut_in_the_format_with_which_a_data_directory_begins() {
-    assert_eq!(warnings_after_cuts(TestCluster::new(3).old_format(), Mode::Strong).await, "");
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ use tumen::node::Subscription;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::topics::{Presence, PresenceEntry, PresenceEvent};
-use tumen_core::cluster::feature::Feature;
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};
@@ -123,22 +122,6 @@ async fn an_entry_with_an_unreadable_value_is_still_online() {
     let entry = room(&cluster.node(0)).list().remove(0);
     assert_eq!(entry.key, "ann");
     assert_eq!(entry.value, None);
-}
-
-#[tokio::test]
-async fn an_older_node_receives_entries_only_after_its_upgrade() {
-    let cluster = TestCluster::new(3).seed(1).start(|node| node.hide_feature(Feature::Presence)).await;
-    cluster.deploy(|node| node);
-    cluster.restart(0).await;
-    cluster.settle().await;
-    let own = room(&cluster.node(0));
-    let _ann = own.track("ann", 1).unwrap();
-
-    cluster.restart(1).await;
-    cluster.settle().await;
-    own.await_visible().await.unwrap();
-    assert_eq!(text_of(&room(&cluster.node(1)).list()), "ann=1");
-    assert_eq!(room(&cluster.node(2)).count(), 0);
 }
 
 #[tokio::test]

@@ -97,7 +97,7 @@ async fn lag_is_shown_and_its_limit_rejects_only_that_entity() {
     assert_eq!(database.applied("ann"), events(1..=51));
 
     // The next event trims those that were kept for the projections.
-    let mut oldest = cart(&cluster, "ann").watch(tumen::EventId::START);
+    let mut oldest = cart(&cluster, "ann").watch(tumen::entity::EventId::START);
     let missed = futures_util::StreamExt::next(&mut oldest).await.unwrap().unwrap();
     assert!(matches!(missed, tumen::Watched::Missed { id } if id.number() == 43), "{missed:?}");
 }

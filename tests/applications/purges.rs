@@ -1,7 +1,7 @@
 //! Deletions and purges erase stored replies, and no request runs twice.
 
 use tokio::time::sleep;
-use tumen::http::shapes::ClusterPurge;
+use tumen::__cli::shapes::ClusterPurge;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 

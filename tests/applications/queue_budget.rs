@@ -5,9 +5,10 @@ use std::cell::{Cell, RefCell};
 use futures_util::future::join_all;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::time::sleep;
+use tumen::Builder;
+use tumen::names::HostedActor;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, HostedActor};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};

@@ -50,7 +50,7 @@ async fn given_up_of(count: usize, is_broken: bool) -> usize {
     let node = cluster.node(0);
     let mut jobs = Vec::new();
     for number in 0..count {
-        let spec = tumen::names::ChildSpec::new().restarts_max(5);
+        let spec = tumen::ChildSpec::new().restarts_max(5);
         jobs.push(node.spawn_child_with::<Job>(format!("job-{number}"), (), spec).await.unwrap());
     }
 

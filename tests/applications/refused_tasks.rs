@@ -3,11 +3,10 @@
 use std::cell::Cell;
 
 use tokio::time::sleep;
-use tumen::names::ChildSpec;
+use tumen::ChildSpec;
 use tumen::prelude::*;
 use tumen::ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen::testing::TestCluster;
-use tumen_core::cluster::feature::Feature;
 
 use crate::SECOND;
 
@@ -79,11 +78,8 @@ async fn fail_soon(error: Error) -> Result<()> {
 }
 
 /// Returns how often a child starts whose first instances fail in this part.
-async fn starts_with(part: Part, hidden: Option<Feature>) -> u32 {
-    let cluster = TestCluster::new(2)
-        .seed(1)
-        .start(move |node| hidden.into_iter().fold(node.register::<Job>(), tumen::Builder::hide_feature))
-        .await;
+async fn starts_with(part: Part) -> u32 {
+    let cluster = TestCluster::new(2).seed(1).start(|node| node.register::<Job>()).await;
     let spec = ChildSpec::new().restarts_max(RESTARTS_MAX);
     let job = cluster.node(0).spawn_child_with::<Job>("job", part, spec).await.unwrap();
     sleep(20 * SECOND).await;
@@ -94,25 +90,20 @@ async fn starts_with(part: Part, hidden: Option<Feature>) -> u32 {
 
 #[tokio::test]
 async fn a_rejected_task_uses_up_no_restart() {
-    assert_eq!(starts_with(Part::Task, None).await, FAILURES + 1);
+    assert_eq!(starts_with(Part::Task).await, FAILURES + 1);
 }
 
 #[tokio::test]
 async fn a_rejected_actor_uses_up_no_restart() {
-    assert_eq!(starts_with(Part::Actor, None).await, FAILURES + 1);
+    assert_eq!(starts_with(Part::Actor).await, FAILURES + 1);
 }
 
 #[tokio::test]
 async fn a_rejected_pre_start_uses_up_no_restart() {
-    assert_eq!(starts_with(Part::StartOfActor, None).await, FAILURES + 1);
+    assert_eq!(starts_with(Part::StartOfActor).await, FAILURES + 1);
 }
 
 #[tokio::test]
 async fn a_rejection_with_the_same_text_counts() {
-    assert_eq!(starts_with(Part::TaskWithSameText, None).await, RESTARTS_MAX + 1);
-}
-
-#[tokio::test]
-async fn an_older_directory_counts_a_rejection() {
-    assert_eq!(starts_with(Part::Task, Some(Feature::RefusedEnds)).await, RESTARTS_MAX + 1);
+    assert_eq!(starts_with(Part::TaskWithSameText).await, RESTARTS_MAX + 1);
 }

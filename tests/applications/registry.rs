@@ -2,12 +2,12 @@
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
+use tumen::TopicEvent;
+use tumen::cluster::{ClusterEvent, EventKind};
 use tumen::names::HostedActor;
 use tumen::prelude::*;
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tumen::testing::TestCluster;
-use tumen::topics::TopicEvent;
-use tumen::{ClusterEvent, EventKind};
 
 use crate::{SECOND, assert_fails};
 
@@ -82,7 +82,7 @@ async fn a_worker_is_found_from_every_node_under_its_present_epoch_only() {
     let cluster = TestCluster::new(3).seed(8).start(setup).await;
     let before = cluster.node(0).partition_for_key("a").unwrap();
     let lookup = async |node: Node, epoch, id| {
-        node.lookup_worker(before.id, epoch, id).await.unwrap().map(|it| it.node.node)
+        node.admin().lookup_worker(before.id, epoch, id).await.unwrap().map(|it| it.node.node)
     };
     for number in 0..3 {
         assert_eq!(lookup(cluster.node(number), before.epoch, "kv").await, before.primary_node);
@@ -143,7 +143,7 @@ async fn a_restarted_actor_takes_its_name_at_once_and_follows_the_snapshots() {
         actor = register(&node, number).await.unwrap();
         assert_eq!(node.call_name("own", Number).await.unwrap(), number);
     }
-    let first = node.current_epoch().0;
+    let first = node.admin().current_epoch().0;
     node.subscribe_actor(&actor, Own::Snapshot);
     let added = cluster.add_node().await;
     cluster.settle().await;

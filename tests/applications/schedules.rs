@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::sleep;
 use tumen::prelude::*;
+use tumen::tasks::ScheduledRun;
 use tumen::testing::TestCluster;
-use tumen::{ReplyTo, Schedule, ScheduledRun};
+use tumen::{ReplyTo, Schedule};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};

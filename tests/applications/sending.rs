@@ -135,13 +135,3 @@ async fn clients_send_over_http_once_for_each_key_and_the_trace_follows() {
     traced(Step::Http, "test", Some(&parent), ann.send(pass("ben", ["4"])), |_| Outcome::Ok).await.unwrap();
     assert_eq!(notes(&cluster, "ben").await, ["4 in abc"]);
 }
-
-#[tokio::test]
-async fn sending_needs_the_switch_of_formats() {
-    let cluster = TestCluster::new(3).seed(7).old_format().start(desks).await;
-    assert_fails(desk(&cluster, "ann").call(pass("ben", ["1"])).await, "tumen cluster upgrade");
-    assert_fails(desk(&cluster, "ben").send(Note("2".into())).await, "tumen cluster upgrade");
-    cluster.upgrade().await;
-    desk(&cluster, "ann").call(pass("ben", ["3"])).await.unwrap();
-    assert_eq!(notes(&cluster, "ben").await, ["3"]);
-}

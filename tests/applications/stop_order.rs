@@ -102,7 +102,7 @@ async fn what_hooks_and_tasks_send_reaches_each_sort_of_receiver() {
 
     let mut heard = 0;
     while let Ok(Some(event)) = timeout(SECOND, published.next()).await {
-        heard += usize::from(matches!(event, tumen::topics::TopicEvent::Said { .. }));
+        heard += usize::from(matches!(event, tumen::TopicEvent::Said { .. }));
     }
     // Each of the three actors has a task and a hook.
     assert_eq!(heard, 6 * BURST);

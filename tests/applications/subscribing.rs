@@ -3,7 +3,8 @@
 use tokio::time::timeout;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{ChildSpec, TopicEvent, TopicSubscription};
+use tumen::topics::TopicSubscription;
+use tumen::{ChildSpec, TopicEvent};
 
 use crate::{SECOND, assert_fails};
 

@@ -3,7 +3,8 @@
 mod application;
 
 use tokio::time::sleep;
-use tumen::names::{ChildSpec, Restart};
+use tumen::ChildSpec;
+use tumen::names::Restart;
 use tumen::supervision::ActorId;
 use tumen::testing::TestCluster;
 

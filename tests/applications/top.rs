@@ -10,7 +10,6 @@ use tumen::limits::Limit;
 use tumen::prelude::*;
 use tumen::supervision::{ClusterTop, TopEntry, Trouble};
 use tumen::testing::TestCluster;
-use tumen_core::cluster::feature::Feature;
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -283,18 +282,14 @@ async fn a_node_is_full_while_many_of_its_workers_reject() {
 }
 
 #[tokio::test]
-async fn older_and_silent_nodes_are_named_beside_the_others() {
+async fn silent_nodes_are_named_beside_the_others() {
     let cluster = TestCluster::new(3).seed(1).start(shop).await;
-    cluster.deploy(|node| shop(node).hide_feature(Feature::Top));
-    cluster.add_node().await;
-    cluster.settle().await;
     cluster.crash(2).await;
 
     let nodes = top(&cluster, "").await.nodes;
     let have_answered: Vec<_> = nodes.iter().map(|it| it.fullness.is_some()).collect();
-    assert_eq!(have_answered, [true, true, false, false]);
+    assert_eq!(have_answered, [true, true, false]);
     assert!(nodes[2].error.is_some());
-    assert!(nodes[3].error.as_ref().unwrap().contains("older version"));
 }
 
 #[tokio::test]

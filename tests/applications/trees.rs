@@ -5,7 +5,8 @@ mod monitors;
 mod otp;
 
 use tokio::time::sleep;
-use tumen::names::{ChildSpec, DEPTH_MAX, Restart};
+use tumen::ChildSpec;
+use tumen::names::{DEPTH_MAX, Restart};
 use tumen::supervision::ActorId;
 use tumen::testing::{Hook, Injection, TestCluster};
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use tumen::Builder;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Backup, Builder};
+use tumen::worker::Backup;
 
 use crate::http_client::http;
 

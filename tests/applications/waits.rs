@@ -9,7 +9,6 @@ use tumen::http::{identity, with_identity};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, CallOptions};
-use tumen_core::cluster::feature::Feature;
 
 use crate::http_client::{HttpClient, http};
 use crate::{SECOND, assert_fails};
@@ -297,18 +296,6 @@ async fn an_entity_rejects_too_many_different_waits() {
     waits.shutdown().await;
     sleep(5 * SECOND).await;
     assert_eq!(order.within(SECOND).at(5000).await.unwrap(), None);
-}
-
-#[tokio::test]
-async fn a_cluster_with_older_nodes_rejects_waits() {
-    let cluster = TestCluster::new(3).seed(9).start(|node| shop(node).hide_feature(Feature::Waits)).await;
-    cluster.deploy(shop);
-    cluster.restart(0).await;
-    cluster.settle().await;
-    assert_eq!(cluster.node(0).entity::<Order>("a").at(1).await.unwrap_err().code(), "older_nodes");
-
-    cluster.rolling_restart().await;
-    assert_eq!(cluster.node(0).entity::<Order>("a").at(1).await.unwrap(), None);
 }
 
 #[tokio::test]

@@ -4,9 +4,9 @@ mod application;
 
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::sleep;
+use tumen::entity::EventId;
 use tumen::testing::TestCluster;
-use tumen::{Error, EventId, Watched};
-use tumen_core::cluster::feature::Feature;
+use tumen::{Error, Watched};
 
 use self::application::*;
 use crate::http_client::HttpClient;
@@ -55,29 +55,6 @@ async fn watchers_that_are_not_polled_delay_no_other() {
     assert_eq!(take(&mut events).await, []);
     node.entity::<Short>("0").call(Tick(1)).await.unwrap();
     assert_eq!(take(&mut events).await, [Some(1)]);
-}
-
-#[tokio::test]
-async fn a_watch_continues_through_an_upgrade_from_nodes_without_lines() {
-    let older = |node| tickers::<5>(node).hide_feature(Feature::Waits);
-    let cluster = TestCluster::new(3).seed(8).start(older).await;
-    cluster.deploy(tickers::<5>);
-    cluster.restart(0).await;
-    cluster.settle().await;
-    let ticker = cluster.node(0).entity::<Short>("a");
-    let mut events = ticker.watch(EventId::START);
-    assert_eq!(take(&mut events).await, []);
-    assert_eq!(parked(&cluster).await, 0);
-    ticker.call(Tick(1)).await.unwrap();
-    assert_eq!(take(&mut events).await, [Some(1)]);
-
-    for node in [1, 2] {
-        cluster.restart(node).await;
-        cluster.settle().await;
-    }
-    ticker.call(Tick(1)).await.unwrap();
-    assert_eq!(take(&mut events).await, [Some(2)]);
-    assert_eq!(parked(&cluster).await, 1);
 }
 
 #[tokio::test]

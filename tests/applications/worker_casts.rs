@@ -4,8 +4,9 @@ mod application;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
+use tumen::partitions::{GroupId, PartitionId};
 use tumen::testing::{Hook, Injection, TestCluster};
-use tumen::{CallOptions, GroupId, IdempotencyKey, PartitionId};
+use tumen::{CallOptions, IdempotencyKey};
 
 use self::application::*;
 use crate::http_client::http;

@@ -9,7 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tumen::config::LogFormat;
 use tumen::prelude::*;
-use tumen::tasks::{ScheduledRun, Shard, TaskContext};
+use tumen::shards::Shard;
+use tumen::tasks::{ScheduledRun, TaskContext};
 
 fn note(event: &str, work: &str) -> anyhow::Result<()> {
     let mut file = std::fs::File::options().create(true).append(true).open(std::env::var("EVENTS")?)?;

@@ -27,7 +27,7 @@ fn builder(name: &str) -> tumen::Builder {
 }
 
 fn led_by_busy_node(node: &Node) -> usize {
-    let primaries = node.list_partitions().into_iter().filter_map(|partition| partition.primary_node);
+    let primaries = node.admin().list_partitions().into_iter().filter_map(|partition| partition.primary_node);
     primaries.filter(|primary| primary.as_str() == "busy").count()
 }
 
@@ -74,7 +74,7 @@ async fn run_test() {
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut others = [command.spawn().unwrap(), command.spawn().unwrap()];
     until("three nodes vote", || node.runtime().voters().len() == 3 && led_by_busy_node(&node) == 2).await;
-    let before = node.list_partitions();
+    let before = node.admin().list_partitions();
 
     let start = |number| {
         let node = node.clone();
@@ -86,12 +86,15 @@ async fn run_test() {
     // For several leases no task of this runtime runs.
     std::thread::sleep(Duration::from_secs(3));
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(node.list_partitions(), before, "no partition has failed over");
+    assert_eq!(node.admin().list_partitions(), before, "no partition has failed over");
 
     // This read blocks the runtime until the other nodes have taken over.
     let mut lines = BufReader::new(others[0].stderr.as_mut().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), TAKEN_OVER);
-    until("the node has returned", || node.list_partitions() != before && led_by_busy_node(&node) == 2).await;
+    until("the node has returned", || {
+        node.admin().list_partitions() != before && led_by_busy_node(&node) == 2
+    })
+    .await;
 
     assert!(control_threads() > 0);
     node.stop().await;

@@ -236,11 +236,11 @@ async fn offer(node: &Node, sorts: &[Sort], capacity: u32, peak: u32) -> Tally {
     let mut tally = Tally::default();
     for (start, result, took) in calls.join_all().await {
         let is_answered = result.is_ok() && took <= DEADLINE;
-        let is_refused = result.is_err_and(|code| code == "overloaded");
+        let is_rejected = result.is_err_and(|code| code == "overloaded");
         let is_counted = ((peak - 2) * DEADLINE..peak * DEADLINE).contains(&start);
         if is_counted && is_answered {
             tally.answered += 1;
-        } else if is_counted && is_refused && took < DEADLINE / 2 {
+        } else if is_counted && is_rejected && took < DEADLINE / 2 {
             tally.refused_quickly += 1;
         } else if is_counted {
             tally.others += 1;

@@ -81,7 +81,7 @@ async fn run_test() {
         while RECEIVED.load(Ordering::Relaxed) < count {
             sleep(Duration::from_millis(10)).await;
         }
-        node.list_partitions()
+        node.admin().list_partitions()
     };
     let before = timeout(PATIENCE, received(1)).await.unwrap();
     assert!(before.iter().any(|partition| partition.primary_node.as_ref() != Some(node.name())));

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use tempfile::TempDir;
-use tumen::names::ChildSpec;
+use tumen::ChildSpec;
 use tumen::prelude::*;
 use tumen_harness::node::bare;
 use tumen_harness::{PATIENCE, check, own_process, ports, wait_until};

@@ -343,7 +343,7 @@ fn a_recovery_that_is_killed_is_either_undone_or_complete() {
     cluster.kill9(1);
     survey(&cluster, 2);
     // Returns whether the node is unchanged. Otherwise it has completed the recovery.
-    let is_cut_off = |cluster: &Cluster| {
+    let is_isolated = |cluster: &Cluster| {
         wait_until("it is cut off, or goes on", PATIENCE, || match cluster.try_get(2, "/ready") {
             Ok(_) => Ok(false),
             Err(_) => cluster.try_get(2, "/cluster/recovery").map(|_| true),
@@ -354,7 +354,7 @@ fn a_recovery_that_is_killed_is_either_undone_or_complete() {
         .into_iter()
         .map(Duration::from_millis)
     {
-        if !is_cut_off(&cluster) {
+        if !is_isolated(&cluster) {
             break;
         }
         let node = cluster.node(2).http.clone();
@@ -368,7 +368,7 @@ fn a_recovery_that_is_killed_is_either_undone_or_complete() {
         cut_short += 1;
     }
     assert!(cut_short > 0);
-    if is_cut_off(&cluster) {
+    if is_isolated(&cluster) {
         recover(&cluster, 2, "node-1,node-2");
     }
     cluster.wait_until_settled();

@@ -8,9 +8,8 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tumen::names::ScheduledRun;
 use tumen::prelude::*;
-use tumen::tasks::TaskContext;
+use tumen::tasks::{ScheduledRun, TaskContext};
 use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 use crate::supervised_children::start_application_with;

@@ -13,7 +13,7 @@ use axum::response::sse::{Event as Sse, Sse as Stream};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde_json::json;
-use tumen::http::shapes::*;
+use tumen::__cli::shapes::*;
 
 type Answer<T> = Result<Json<T>, (StatusCode, Json<ErrorBody>)>;
 

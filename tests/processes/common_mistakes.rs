@@ -49,7 +49,7 @@ fn lines(cluster: &Cluster, number: usize, levels: &[&str], address: &str) -> Ve
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a full listen queue has to stay silent")]
 fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() {
     let mut cluster = Cluster::prepare(1, Options::default().alone());
-    let founder = cluster.node(0).listen.clone();
+    let bootstrapper = cluster.node(0).listen.clone();
     let dark = Dark::new();
     let silent = ports::listen();
     let web = ports::listen();
@@ -70,7 +70,7 @@ fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() 
     cluster.launch(joiner);
 
     let causes = [
-        (founder.clone(), "connection refused"),
+        (bootstrapper.clone(), "connection refused"),
         (dark.address.to_string(), "no answer within 1s"),
         (silent_at, "nothing is sent"),
         (web_at, "not a cluster port"),
@@ -95,19 +95,19 @@ fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() 
         assert!(doctor.contains(&format!("{address}: ")) && doctor.contains(cause), "{doctor}");
     }
     // In this time the node tried to connect several times per second.
-    assert_eq!(lines(&cluster, joiner, &["WARN"], &founder).len(), 1, "one line for many tries");
+    assert_eq!(lines(&cluster, joiner, &["WARN"], &bootstrapper).len(), 1, "one line for many tries");
 
     cluster.launch(0);
     wait_until("both nodes serve", PATIENCE, || {
         cluster.try_get(0, "/ready")?;
         cluster.try_get(joiner, "/ready")
     });
-    let reached = lines(&cluster, joiner, &["INFO"], &founder);
+    let reached = lines(&cluster, joiner, &["INFO"], &bootstrapper);
     assert!(reached.iter().any(|line| line["message"] == "node reached at this address"), "{reached:?}");
     let seeds = cluster.get(joiner, "/cluster/seeds");
     let listed =
         |address: &str| seeds["unreached"].as_array().unwrap().iter().any(|seed| seed["address"] == address);
-    assert!(!listed(&founder) && listed(&causes[1].0), "{seeds}");
+    assert!(!listed(&bootstrapper) && listed(&causes[1].0), "{seeds}");
     drop(silent);
 }
 

@@ -3,10 +3,9 @@
 use std::time::Instant;
 
 use serde_json::json;
-use tumen::Down;
 use tumen::axum::{Json, Router, routing};
-use tumen::names::ChildSpec;
 use tumen::prelude::*;
+use tumen::{ChildSpec, Down};
 use tumen_harness::{Cluster, PATIENCE, check, wait_until};
 
 use crate::supervised_children::{start_application, tumen};

@@ -1,6 +1,5 @@
 //! Exports a cluster's state to a file and imports it into a cluster with a different number of partitions.
 
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value as Json;
@@ -44,7 +43,8 @@ fn the_exported_state_of_one_cluster_can_be_imported_into_another() {
             partition["partition"]
         );
     }
-    assert!(!Path::new(&format!("{path}.partial")).exists());
+    let mut files = std::fs::read_dir(from.dir()).unwrap();
+    assert!(!files.any(|file| file.unwrap().file_name().to_string_lossy().ends_with(".partial")));
 
     let into = alone("7");
     into.put(0, "key-9", "was there");

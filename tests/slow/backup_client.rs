@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use tumen::http::salvage::{message_of_key, part_in};
+use tumen::__cli::salvage::{message_of_key, part_in};
 use tumen::testing::TestCluster;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::partitions::session::keys::owners_of_entity;
@@ -174,7 +174,7 @@ impl<'a> Operator<'a> {
             match ExportPart::decode(&part_in(line.as_bytes()).unwrap()).unwrap() {
                 ExportPart::Items { id: owner, .. } if owner == id => items.push(line),
                 ExportPart::Items { .. } => {}
-                ExportPart::Record(_) | ExportPart::Letter { .. } => records.push(line),
+                ExportPart::Record(_) | ExportPart::SentMessage { .. } => records.push(line),
             }
         }
         let (kind, key) = id.split_once('/').unwrap();

@@ -11,7 +11,6 @@ use tumen::Builder;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen_core::PartitionId;
-use tumen_core::cluster::feature::Feature;
 
 use crate::{SECOND, assert_fails};
 
@@ -400,11 +399,4 @@ async fn pins_outlast_the_leader_and_end_on_request() {
     assert_eq!(node.admin().preview_rebalance().await.unwrap().moves, []);
     assert_ne!(places(&cluster, Actors::Children), [to; KEYS]);
     assert_ne!(places(&cluster, Actors::Entities), [to; KEYS]);
-}
-
-#[tokio::test]
-async fn an_older_member_prevents_pins() {
-    let cluster = start(|node| setup(node).hide_feature(Feature::Pins)).await;
-    let node = cluster.node(0);
-    assert_fails(node.admin().move_child_to(key(0), node.name()).await, "older version");
 }

@@ -50,7 +50,7 @@ async fn idle_bytes(partitions: u32) -> u64 {
 async fn a_burst_of_five_joins_gives_at_most_two_versions_and_moves_no_primary_twice() {
     let setup = |node: Builder| node.partitions(64).replication(3).entity::<Idle>(|entity| entity);
     let cluster = TestCluster::new(1).seed(1).start(setup).await;
-    let before = cluster.node(0).current_epoch();
+    let before = cluster.node(0).admin().current_epoch();
     for _ in 0..5 {
         cluster.add_node().await;
     }
@@ -59,7 +59,7 @@ async fn a_burst_of_five_joins_gives_at_most_two_versions_and_moves_no_primary_t
     sleep(2 * SECOND).await;
     let primaries: BTreeSet<usize> = (0..200).map(|key| cluster.primary_of(key.to_string())).collect();
     assert_eq!(primaries.len(), 6);
-    let versions = cluster.node(0).current_epoch().0 - before.0;
+    let versions = cluster.node(0).admin().current_epoch().0 - before.0;
     assert!(versions <= 2, "five joins made {versions} versions");
 
     let (_, shown) = HttpClient::of(&cluster).send("GET /partitions", "").await;
@@ -96,14 +96,14 @@ async fn measure(nodes: usize) -> f64 {
     let setup = move |node: Builder| node.partitions(4 * nodes as u32).entity::<Idle>(|entity| entity);
     let cluster = TestCluster::new(nodes).seed(1).start(setup).await;
     sleep(2 * SECOND).await;
-    let version = cluster.any_node().current_epoch();
+    let version = cluster.any_node().admin().current_epoch();
     let before: Vec<[u64; 2]> = (0..nodes).map(|number| cluster.sent_by(number)).collect();
     sleep(IDLE_SECONDS * SECOND).await;
     let rate = |number: usize| {
         [0, 1].map(|at| (cluster.sent_by(number)[at] - before[number][at]) as f64 / f64::from(IDLE_SECONDS))
     };
     let mut rates: Vec<[f64; 2]> = (0..nodes).map(rate).collect();
-    assert_eq!(cluster.any_node().current_epoch(), version, "an idle cluster changes nothing");
+    assert_eq!(cluster.any_node().admin().current_epoch(), version, "an idle cluster changes nothing");
     let (_, shown) = HttpClient::of(&cluster).send("GET /cluster", "").await;
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
     let leader = rates.remove(cluster.number_of(&shown["leader"].as_str().unwrap().parse().unwrap()));

@@ -1,10 +1,11 @@
 //! The cluster's version: when it is raised, whom it keeps out, and what becomes of the mode `async`.
 
 use tokio::time::sleep;
+use tumen::Builder;
+use tumen::admin::ClusterSetting;
 use tumen::cluster::UpgradePolicy;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, ClusterSetting};
 
 use crate::http_client::HttpClient;
 use crate::kinds::{Kind, Sums, register};
@@ -70,7 +71,7 @@ async fn the_last_upgraded_node_raises_the_version_and_replaces_the_old_default_
         cluster.restart(number).await;
         assert_reaches(&cluster, "0.1.14", Mode::Async).await;
     }
-    assert_fails(cluster.node(0).admin().upgrade_cluster().await, "node-2 run an older version");
+    assert_fails(cluster.node(0).admin().upgrade_cluster().await, "a newer version of tumen on node-2");
 
     // A stopped member still counts.
     cluster.stop(2).await;

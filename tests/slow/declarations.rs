@@ -3,11 +3,10 @@
 use std::cell::{Cell, RefCell};
 
 use tokio::time::sleep;
-use tumen::Builder;
-use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::supervision::ActorId;
 use tumen::testing::TestCluster;
+use tumen::{Builder, ChildSpec};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};

@@ -1,9 +1,10 @@
 //! Rolling deploys that change an entity's type, or add the first entity to an application.
 
 use futures_util::future::join_all;
+use tumen::Builder;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, StoredState};
+use tumen::worker::StoredState;
 
 use crate::{SECOND, assert_fails};
 

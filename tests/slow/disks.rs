@@ -120,13 +120,13 @@ async fn stall_one(mode: Mode, replication: u32, is_leader: bool) {
         assert_ne!(leader(&cluster, (victim + 1) % 3), Some(victim));
         sleep(SECOND).await;
         let begun = Instant::now();
-        let version = cluster.node(victim).current_epoch();
+        let version = cluster.node(victim).admin().current_epoch();
         for key in 0..3 * KEYS {
             cluster.node(key % 3).entity::<Values>(&format!("other-{key}")).call(Push(0)).await.unwrap();
         }
         assert!(begun.elapsed() < SECOND, "writes took {:?}", begun.elapsed());
         sleep(3 * SECOND).await;
-        assert_eq!(cluster.node(victim).current_epoch(), version, "something moved again");
+        assert_eq!(cluster.node(victim).admin().current_epoch(), version, "something moved again");
         cluster.resume_disk(victim);
         wait_until("it has its share again", 8 * SECOND, || primaries(&cluster, victim) >= 2).await;
         cluster.settle().await;
@@ -153,11 +153,11 @@ async fn with_two_replicas_writes_continue_without_the_stalled_one() {
 }
 
 #[tokio::test]
-async fn in_strong_power_cuts_of_all_nodes_around_the_switch_of_formats_lose_nothing() {
+async fn in_strong_repeated_power_cuts_of_all_nodes_lose_nothing() {
     let setup = |node: tumen::Builder| {
         node.mode(Mode::Strong).entity::<Values>(|e| e.handles::<Push>().queries::<Last>())
     };
-    let cluster = TestCluster::new(3).seed(1).disks().old_format().start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
     let cut_power = async || {
         join_all((0..3).map(|number| cluster.crash(number))).await;
         for number in 0..3 {
@@ -166,9 +166,7 @@ async fn in_strong_power_cuts_of_all_nodes_around_the_switch_of_formats_lose_not
         cluster.settle().await;
     };
     let faults = async {
-        cut_power().await;
-        cluster.upgrade().await;
-        for _ in 0..2 {
+        for _ in 0..3 {
             cut_power().await;
             sleep(SECOND).await;
         }
@@ -189,7 +187,7 @@ async fn an_idle_node_notices_its_stalled_disk() {
 #[tokio::test]
 async fn nothing_moves_while_all_disks_stall() {
     let cluster = start(Mode::Sync, 3).await;
-    let before = (cluster.node(0).current_epoch(), leader(&cluster, 0));
+    let before = (cluster.node(0).admin().current_epoch(), leader(&cluster, 0));
     let faults = async {
         (0..3).for_each(|number| cluster.stall_disk(number));
         wait_until("all report all", 4 * SECOND, || (0..3).all(|at| stalled(&cluster, at) == [0, 1, 2]))
@@ -201,7 +199,7 @@ async fn nothing_moves_while_all_disks_stall() {
     };
     let acknowledged = under_load(&cluster, faults).await;
     assert!(acknowledged.last().unwrap().1.elapsed() < SECOND, "writes did not continue");
-    assert_eq!((cluster.node(0).current_epoch(), leader(&cluster, 0)), before);
+    assert_eq!((cluster.node(0).admin().current_epoch(), leader(&cluster, 0)), before);
 }
 
 #[tokio::test]

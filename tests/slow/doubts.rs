@@ -48,7 +48,7 @@ impl Clerk {
         charge_once(&IS_CHARGED).await
     }
 
-    fn place(&mut self, cx: &mut ChildContext<Self>) -> tumen::NodeName {
+    fn place(&mut self, cx: &mut ChildContext<Self>) -> tumen::cluster::NodeName {
         cx.node().clone()
     }
 }

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tumen::Builder;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, StoredState};
+use tumen::worker::StoredState;
 
 use crate::assert_fails;
 
@@ -93,7 +94,7 @@ struct Places<T> {
     payload: Option<std::result::Result<T, ()>>,
 }
 
-const PLACES: [&str; 5] = ["/field", "/list/0", "/map/key", "/option", "/payload/Ok"];
+const SLOTS: [&str; 5] = ["/field", "/list/0", "/map/key", "/option", "/payload/Ok"];
 
 impl<T: Item> Places<T> {
     fn of(json: &str) -> Self {
@@ -234,7 +235,7 @@ impl Application {
                 [("entity", entity), ("worker", node.call(&key, Read(key.clone())).await.unwrap())]
             {
                 let state: Value = serde_json::from_str(&state).unwrap();
-                for place in PLACES {
+                for place in SLOTS {
                     let item = state.pointer(place).unwrap();
                     assert_eq!(item["count"], self.count, "{step}: {owner} {key}{place}");
                     for (name, value) in fields.as_object().unwrap() {

@@ -10,11 +10,17 @@ use crate::http_client::http;
 
 fn primaries(cluster: &TestCluster, number: usize) -> usize {
     let name = cluster.node(number).name().clone();
-    cluster.any_node().list_partitions().iter().filter(|it| it.primary_node.as_ref() == Some(&name)).count()
+    cluster
+        .any_node()
+        .admin()
+        .list_partitions()
+        .iter()
+        .filter(|it| it.primary_node.as_ref() == Some(&name))
+        .count()
 }
 
 fn epochs(cluster: &TestCluster) -> u64 {
-    cluster.any_node().list_partitions().iter().map(|partition| partition.epoch.0).sum()
+    cluster.any_node().admin().list_partitions().iter().map(|partition| partition.epoch.0).sum()
 }
 
 async fn flap(cluster: &TestCluster, number: usize) {

@@ -111,15 +111,15 @@ async fn put(cluster: &TestCluster, key: &str, headers: &[(&str, &str)]) -> (u16
 /// Writes values until two nodes stay full. Returns their number.
 async fn fill(cluster: &TestCluster, resource: &str) -> usize {
     let mut stored = 0;
-    let mut refusals = 0;
+    let mut rejections = 0;
     let mut has_warned = false;
-    while refusals < 5 {
+    while rejections < 5 {
         match put(cluster, &stored.to_string(), &[]).await {
-            (201, _) => (stored, refusals) = (stored + 1, 0),
+            (201, _) => (stored, rejections) = (stored + 1, 0),
             (507, body)
                 if body.contains("node_full") && (body.contains("node-1") || body.contains("node-2")) =>
             {
-                refusals += 1;
+                rejections += 1;
                 sleep(SECOND).await;
             }
             other => panic!("{other:?}"),
@@ -203,20 +203,18 @@ async fn full_memory_of_a_majority_rejects_growth_until_data_is_deleted() {
 }
 
 #[tokio::test]
-async fn full_nodes_restart_with_all_data_in_both_formats() {
-    for builder in [TestCluster::new(3), TestCluster::new(3).old_format()] {
-        let cluster = builder.seed(3).disks().start(application).await;
-        limit(&cluster, &[1, 2], "disk_limit").await;
-        let stored = fill(&cluster, "disk").await;
-        cluster.kill_all().await;
-        cluster.restart_all().await;
-        for key in 0..stored {
-            assert_eq!(http(&cluster, 2, &format!("GET /kv/{key}"), &[], "").await.1.len(), LEN);
-        }
-        delete_and_wait_for_room(&cluster, stored).await;
-        assert_eq!(put(&cluster, "again", &[]).await.0, 201);
-        cluster.assert_invariants();
+async fn full_nodes_restart_with_all_data() {
+    let cluster = TestCluster::new(3).seed(3).disks().start(application).await;
+    limit(&cluster, &[1, 2], "disk_limit").await;
+    let stored = fill(&cluster, "disk").await;
+    cluster.kill_all().await;
+    cluster.restart_all().await;
+    for key in 0..stored {
+        assert_eq!(http(&cluster, 2, &format!("GET /kv/{key}"), &[], "").await.1.len(), LEN);
     }
+    delete_and_wait_for_room(&cluster, stored).await;
+    assert_eq!(put(&cluster, "again", &[]).await.0, 201);
+    cluster.assert_invariants();
 }
 
 async fn wait_until(cluster: &TestCluster, what: &str, holds: impl Fn() -> bool) {

@@ -283,17 +283,20 @@ async fn a_key_belongs_to_one_entity_or_one_key_of_a_worker() {
 
 #[tokio::test]
 async fn full_keys_reject_only_new_keys_and_health_names_the_limit() {
-    let cluster = TestCluster::new(2).seed(5).old_format().start(|node| first(node).replication(1)).await;
+    let cluster = TestCluster::new(2).seed(5).start(|node| first(node).replication(1)).await;
     let other = 1 - cluster.primary_of("ann");
     let node = cluster.node(1 - other);
     let till = node.entity::<Till>("ann");
-    for key in 0..16 {
+    for key in 0..64 {
         till.call_with(Receipt(4 << 20), keyed(&key.to_string())).await.unwrap();
     }
     let refusal = both(&cluster.node(other), "new", || Pay::Cash).await.unwrap_err();
-    assert!(refusal.to_string().contains("64 MiB") && refusal.is_safe_to_retry(), "{refusal}");
+    assert!(refusal.to_string().contains("256 MiB") && refusal.is_safe_to_retry(), "{refusal}");
     let (status, reason) = http(&cluster, other, "PUT /kv/a", &[("idempotency-key", "new")], "1").await;
-    assert!(status == 503 && reason.contains("overloaded") && reason.contains("64 MiB"), "{status} {reason}");
+    assert!(
+        status == 503 && reason.contains("overloaded") && reason.contains("256 MiB"),
+        "{status} {reason}"
+    );
     assert_eq!(till.call_with(Receipt(4 << 20), keyed("0")).await.unwrap().len(), 4 << 20);
     assert_eq!((till.call(Pay::Cash).await.unwrap(), node.call("ann", Pay::Cash).await.unwrap()), (1, 1));
     assert_eq!(http(&cluster, other, "PUT /kv/a", &[], "1").await.0, 201);
@@ -301,24 +304,16 @@ async fn full_keys_reject_only_new_keys_and_health_names_the_limit() {
     for node in 0..2 {
         assert_eq!(cluster.node(node).health().status, Status::Degraded);
         let (_, health) = http(&cluster, node, "GET /health/cluster", &[], "").await;
-        assert!(health.contains("keys_full") && health.contains("65,536 keys"), "{health}");
+        assert!(health.contains("keys_full") && health.contains("256 MiB"), "{health}");
     }
-    cluster.upgrade().await;
-    assert_eq!(both(&cluster.node(other), "new", || Pay::Cash).await.unwrap(), 2);
-    assert_eq!(till.call_with(Receipt(4 << 20), keyed("0")).await.unwrap().len(), 4 << 20);
-    for key in 16..80 {
-        till.call_with(Receipt(4 << 20), keyed(&key.to_string())).await.unwrap();
-    }
-    assert_fails(till.call_with(Pay::Cash, keyed("last")).await, "256 MiB");
 }
 
 #[tokio::test]
 async fn keys_stay_for_their_retention_and_failovers_do_not_keep_them_for_ever() {
     let setup = |node| first(node).idempotency_retention(20 * SECOND);
-    let cluster = TestCluster::new(3).seed(6).old_format().start(setup).await;
+    let cluster = TestCluster::new(3).seed(6).start(setup).await;
     let pay = async |key| both(&cluster.any_node(), key, || Pay::Cash).await.unwrap();
     assert_eq!(pay("before").await, 1);
-    cluster.upgrade().await;
     let begun = tokio::time::Instant::now();
     assert_eq!((pay("after").await, pay("before").await), (2, 1));
     let till = || cluster.any_node().entity::<Till>("ann");
@@ -329,5 +324,5 @@ async fn keys_stay_for_their_retention_and_failovers_do_not_keep_them_for_ever()
         tokio::time::sleep(4 * SECOND).await;
     }
     assert!(begun.elapsed() >= 20 * SECOND, "{:?}", begun.elapsed());
-    assert!(cluster.any_node().full_sync_everywhere().await.unwrap().is_equal());
+    assert!(cluster.any_node().admin().full_sync_everywhere().await.unwrap().is_equal());
 }

@@ -6,11 +6,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
-use tumen::entity::Projected;
+use tumen::entity::{EventId, Projected};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, EffectContext, EventId, Watched};
-use tumen_core::cluster::deploys::requirements::Requirement;
+use tumen::{Builder, EffectContext, Watched};
 
 use crate::SECOND;
 use crate::backup_client::{Existing, Operator};
@@ -243,9 +242,6 @@ async fn no_token_from_before_a_restore_is_taken_for_a_later_one() {
         assert_eq!(lost.event.number(), present.event.number());
         let mut events = cluster.any_node().entity::<Cart>("card").watch(lost.event);
         assert!(!matches!(events.next().await, Some(Ok(Watched::Event { .. }))), "the reader notices no gap");
-
-        let required = Requirement::recorded_in(&cluster.any_node().snapshot().unwrap());
-        assert_eq!(required.contains(&Requirement::NUMBER_FLOOR), existing != Existing::Replace);
     }
 }
 

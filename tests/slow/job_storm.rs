@@ -12,10 +12,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::sleep;
 use tumen::Builder;
-use tumen::names::ScheduledRun;
 use tumen::prelude::*;
 use tumen::shards::Shard;
-use tumen::tasks::TaskContext;
+use tumen::tasks::{ScheduledRun, TaskContext};
 use tumen::testing::TestCluster;
 use tumen_harness::{quick_or_long, storm_seeds};
 

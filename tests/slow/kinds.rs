@@ -144,7 +144,7 @@ impl Deploys {
 
     /// Uses these kinds for nodes that start from now on.
     fn release(&mut self, kinds: &'static [Kind]) {
-        let partitions = self.cluster.any_node().list_partitions().len() as u32;
+        let partitions = self.cluster.any_node().admin().list_partitions().len() as u32;
         self.cluster.deploy(move |node| register(node.partitions(partitions), kinds));
         self.kinds = kinds;
     }
@@ -245,7 +245,7 @@ async fn a_kind_that_needs_the_disks_of_its_replicas_waits_for_the_end_of_its_de
         .cluster
         .any_node()
         .admin()
-        .set_cluster_setting(tumen::ClusterSetting::Mode(Mode::Sync))
+        .set_cluster_setting(tumen::admin::ClusterSetting::Mode(Mode::Sync))
         .await
         .unwrap();
     deploys.release(&[Kind::Credits, Kind::Ledger]);

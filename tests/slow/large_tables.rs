@@ -10,9 +10,10 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tumen::collections::{List, Map};
+use tumen::entity::{EntityEvents, EventId};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, CallOptions, EntityEvents, EventId, IdempotencyKey, Watched};
+use tumen::{Builder, CallOptions, IdempotencyKey, Watched};
 use tumen_actors::store::TableWork;
 use tumen_core::partitions::transfers::messages::Shown;
 
@@ -151,7 +152,7 @@ async fn assert_in_files(cluster: &TestCluster) {
 
 async fn assert_replicas_equal(cluster: &TestCluster) {
     assert!(storage(cluster, "cache_misses").await > 0, "no file was read");
-    let comparison = cluster.any_node().full_sync_everywhere().await.unwrap();
+    let comparison = cluster.any_node().admin().full_sync_everywhere().await.unwrap();
     assert!(comparison.is_equal(), "{comparison:?}");
     cluster.assert_invariants();
 }
@@ -182,12 +183,7 @@ async fn assert_value(cluster: &TestCluster, writer: usize, key: usize, values: 
 }
 
 /// Changes its own values and book. Each write is repeated until it is acknowledged, so the model is exact.
-async fn write(
-    cluster: &TestCluster,
-    writer: usize,
-    is_old: &Cell<bool>,
-    is_done: &Cell<bool>,
-) -> (Values, Model) {
+async fn write(cluster: &TestCluster, writer: usize, is_done: &Cell<bool>) -> (Values, Model) {
     let mut values = Values::new();
     let mut model = Model::default();
     let mut step = 0;
@@ -197,8 +193,7 @@ async fn write(
         let key = if is_filling { step } else { cluster.random(KEYS) };
         let value = (is_filling || cluster.random(5) > 0).then(|| text(cluster));
         let once = format!("{writer}-{step}");
-        // Collections need the new format.
-        if is_filling || is_old.get() || cluster.random(2) == 0 {
+        if is_filling || cluster.random(2) == 0 {
             assert_value(cluster, writer, key, &values).await;
             let request = format!("{} /kv/{writer}-{key}", if value.is_some() { "PUT" } else { "DELETE" });
             repeat(cluster, &request, &[("idempotency-key", &once)], value.as_deref().unwrap_or("")).await;
@@ -264,35 +259,16 @@ async fn running_copy(cluster: &TestCluster, len: u64) -> [usize; 2] {
 
 async fn run(seed: u64) {
     let is_strong = seed % 2 == 1;
-    let is_old = seed % 4 >= 2;
-    eprintln!("seed {seed}: strong {is_strong}, old format {is_old}");
+    eprintln!("seed {seed}: strong {is_strong}");
     let builder = TestCluster::new(3).seed(seed).disks();
-    let builder = if is_old { builder.old_format() } else { builder };
     let mode = if is_strong { Mode::Strong } else { Mode::Sync };
     let cluster = builder.start(move |node| application(node).mode(mode)).await;
     let is_done = Cell::new(false);
-    let has_old_format = Cell::new(is_old);
     let faults = async {
         let victim = cluster.random(3);
-        if is_old {
-            sleep(3 * SECOND).await;
-            fault(&cluster, cluster.random(3), is_strong).await;
-            assert_eq!(storage(&cluster, "file_bytes").await, 0, "files before the switch");
-        }
-        let switch = async {
-            if is_old {
-                cluster.upgrade().await;
-            }
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            biased;
-            () = interrupt(&cluster, victim, TableWork::Migration) => {}
-            () = switch => {}
-        }
+        interrupt(&cluster, victim, TableWork::Migration).await;
         fault(&cluster, victim, is_strong).await;
         assert_in_files(&cluster).await;
-        has_old_format.set(false);
         for work in [TableWork::Checkpoint, TableWork::Merge] {
             let victim = cluster.random(3);
             interrupt(&cluster, victim, work).await;
@@ -307,7 +283,7 @@ async fn run(seed: u64) {
         fault(&cluster, sender, is_strong).await;
         is_done.set(true);
     };
-    let writers = join_all((0..WRITERS).map(|writer| write(&cluster, writer, &has_old_format, &is_done)));
+    let writers = join_all((0..WRITERS).map(|writer| write(&cluster, writer, &is_done)));
     let (models, ()) = tokio::join!(biased; writers, faults);
     cluster.settle().await;
     for (writer, (values, model)) in models.iter().enumerate() {
@@ -458,6 +434,7 @@ async fn entities_in_files_keep_all_their_features_after_a_failover() {
 
     // That first read may have found everything in the replayed journal.
     assert_in_files(&cluster).await;
+    cluster.restart_all().await;
     assert_books(&cluster, &models).await;
     assert_replicas_equal(&cluster).await;
 }

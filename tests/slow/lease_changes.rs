@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::time::{Instant, sleep};
+use tumen::cluster::{CrashDetection, SplitPolicy};
 use tumen::kv::Get;
 use tumen::testing::TestCluster;
-use tumen::{CrashDetection, SplitPolicy};
 use tumen_actors::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 
 use crate::SECOND;
@@ -120,14 +120,6 @@ async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
     assert_eq!(cluster.node(joined).runtime().lease_setting().length, 2 * SECOND);
     set(&cluster, None).await;
     assert_eq!(lease(&cluster), ms(600));
-}
-
-#[tokio::test]
-async fn a_cluster_in_the_old_format_keeps_the_previous_default() {
-    let cluster = TestCluster::new(1).seed(1).old_format().start(setup).await;
-    cluster.upgrade().await;
-    sleep(70 * SECOND).await;
-    assert_eq!(lease(&cluster), ms(1500));
 }
 
 #[tokio::test]

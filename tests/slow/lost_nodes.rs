@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use tumen::admin::ClusterSetting;
+use tumen::partitions::PartitionId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{ClusterSetting, PartitionId};
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -70,10 +71,10 @@ async fn a_stalled_partition_continues_with_all_its_writes_once_its_loss_is_acce
     for keeps_primary in [true, false] {
         let cluster = stalled(keeps_primary).await;
         let node = cluster.any_node();
-        let accepted = node.accept_loss(PartitionId::user(0)).await.unwrap();
+        let accepted = node.admin().accept_loss(PartitionId::user(0)).await.unwrap();
         assert_eq!((accepted.survivors.len(), accepted.given_up.len()), (1, 1));
         assert_eq!(write(&cluster).await.unwrap(), 3);
-        crate::assert_fails(node.accept_loss(PartitionId::user(0)).await, "not lost");
+        crate::assert_fails(node.admin().accept_loss(PartitionId::user(0)).await, "not lost");
 
         tokio::time::sleep(7 * SECOND).await;
         cluster.deploy(|node| register(node.partitions(1).replication(3), &[Kind::Credits]));
@@ -90,7 +91,7 @@ async fn a_write_that_waits_in_a_stalled_partition_is_answered_once_after_the_lo
     let cluster = stalled(true).await;
     let accept = async {
         tokio::time::sleep(SECOND / 2).await;
-        cluster.any_node().accept_loss(PartitionId::user(0)).await.unwrap();
+        cluster.any_node().admin().accept_loss(PartitionId::user(0)).await.unwrap();
     };
     assert_eq!(tokio::join!(write(&cluster), accept).0.unwrap(), 3);
     assert_eq!(write(&cluster).await.unwrap(), 4);
@@ -101,7 +102,7 @@ async fn a_write_that_waits_in_a_stalled_partition_is_answered_once_after_the_lo
 async fn a_lower_replication_ends_a_stall() {
     for keeps_primary in [true, false] {
         let cluster = stalled(keeps_primary).await;
-        cluster.any_node().set_cluster_setting(ClusterSetting::Replication(1)).await.unwrap();
+        cluster.any_node().admin().set_cluster_setting(ClusterSetting::Replication(1)).await.unwrap();
         assert_eq!(write(&cluster).await.unwrap(), 3);
         assert_eq!(standing(&cluster).await, ("serving".to_owned(), 1));
         cluster.assert_invariants();
@@ -114,7 +115,7 @@ async fn the_write_quorum_follows_a_lower_replication_and_not_the_loss_of_nodes(
     remove(&cluster, 4).await;
     remove(&cluster, 3).await;
     assert_eq!(standing(&cluster).await, ("serving".to_owned(), 3));
-    cluster.any_node().set_cluster_setting(ClusterSetting::Replication(3)).await.unwrap();
+    cluster.any_node().admin().set_cluster_setting(ClusterSetting::Replication(3)).await.unwrap();
     tokio::time::sleep(SECOND).await;
     assert_eq!(standing(&cluster).await, ("serving".to_owned(), 2));
     lose(&cluster, cluster.primary_of("any")).await;

@@ -9,9 +9,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
+use tumen::Builder;
 use tumen::admin::{ConsequenceKind, Margin};
+use tumen::cluster::NodeName;
 use tumen::testing::TestCluster;
-use tumen::{Builder, NodeName};
 
 use crate::http_client::http;
 use crate::kinds::{AddCredits, Kind, Sums, register};
@@ -240,7 +241,7 @@ async fn the_only_relay_of_a_cut_link_may_not_stop() {
 #[tokio::test]
 async fn draining_the_leader_ends_no_lease() {
     let cluster = TestCluster::new(6).seed(1).start(setup).await;
-    // New voters report no contact with a leader yet (L21).
+    // The start of a voter counts as a contact with a leader.
     sleep(2 * SECOND).await;
 
     for round in 0..4 {

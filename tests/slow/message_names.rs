@@ -182,11 +182,10 @@ mod elsewhere {
 
 /// Runs `$old` on node 0 and `$new` on the others, and then `$new` on all. Each node calls each other one.
 macro_rules! deploy {
-    ($old:path => $new:path, $adapt:expr) => {{
+    ($old:path => $new:path) => {{
         use {$new as new, $old as old};
-        let adapt: fn(Builder) -> Builder = $adapt;
-        let cluster = TestCluster::new(3).seed(4).start(move |node| adapt(old::register(node))).await;
-        cluster.deploy(move |node| adapt(new::register(node)));
+        let cluster = TestCluster::new(3).seed(4).start(old::register).await;
+        cluster.deploy(new::register);
         for number in [1, 2] {
             cluster.restart(number).await;
             cluster.settle().await;
@@ -222,17 +221,12 @@ macro_rules! deploy {
 
 #[tokio::test]
 async fn types_move_to_another_module() {
-    deploy!(first::inner => first, |node| node);
+    deploy!(first::inner => first);
 }
 
 #[tokio::test]
 async fn a_renamed_type_keeps_its_former_name() {
-    deploy!(first => elsewhere, |node| node);
-}
-
-#[tokio::test]
-async fn types_move_into_a_module_while_a_member_knows_only_paths() {
-    deploy!(first => first::inner, Builder::send_message_paths);
+    deploy!(first => elsewhere);
 }
 
 #[tokio::test]

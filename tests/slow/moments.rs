@@ -383,13 +383,3 @@ async fn the_metric_has_the_age_of_the_newest_backup_of_this_cluster() {
     sleep(SECOND * 5 / 2).await;
     assert_eq!(age().await.as_deref(), Some("62"));
 }
-
-#[tokio::test]
-async fn before_the_switch_of_formats_a_backup_says_that_it_is_not_of_one_moment() {
-    let cluster =
-        TestCluster::new(3).old_format().seed(1).start(|node| node.partitions(2).register::<Visitor>()).await;
-    visit(&cluster, "ann", "early").await;
-    let backup = Operator::of(&cluster).back_up().await;
-    assert!(!backup.is_one_moment);
-    assert_eq!(backup.kinds[0].1.lines().count(), 1);
-}

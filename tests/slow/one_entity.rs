@@ -10,7 +10,6 @@ use tokio::time::{sleep, timeout};
 use tumen::EffectContext;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen_core::cluster::feature::Feature;
 
 use crate::SECOND;
 use crate::backup_client::{Backup, Operator};
@@ -395,15 +394,4 @@ async fn only_the_work_from_after_the_backup_is_dropped() {
     let backlog = Operator::of(&cluster).json("GET /cluster/messages", "").await;
     assert_eq!(["waiting", "delayed", "dead"].map(|location| backlog[location].as_u64()), [Some(0); 3]);
     assert_eq!(cluster.any_node().admin().check_messages().await.unwrap().gaps, []);
-}
-
-#[tokio::test]
-async fn the_restore_is_rejected_alongside_an_older_node() {
-    let older = |node: tumen::Builder| node.register::<Account>().hide_feature(Feature::LetterIdentities);
-    let cluster = TestCluster::new(1).seed(1).start(older).await;
-    cluster.any_node().entity::<Account>("ann").credit(1).await.unwrap();
-    let backup = Operator::of(&cluster).back_up().await;
-
-    let reason = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
-    assert!(reason.contains("older_nodes"), "{reason}");
 }

@@ -6,7 +6,8 @@ mod handovers;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
-use tumen::names::{ChildSpec, PlacementStrategy, Restart};
+use tumen::ChildSpec;
+use tumen::names::{PlacementStrategy, Restart};
 use tumen::testing::TestCluster;
 
 use self::application::{Game, LONG, Reports, counts, host, rebalancing, setup, start, world};

@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tumen::cluster::RebalancePolicy;
 use tumen::limits::Limit;
 use tumen::prelude::*;
 use tumen::streams::ReplyStream;
 use tumen::testing::{Hook, Injection, TestCluster};
-use tumen::{RebalancePolicy, ReplyTo, StreamTo};
+use tumen::{ReplyTo, StreamTo};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};

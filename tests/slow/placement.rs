@@ -6,10 +6,11 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tumen::Builder;
+use tumen::cluster::RebalancePolicy;
 use tumen::health::Status;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, RebalancePolicy};
 
 use crate::SECOND;
 use crate::kinds::{Kind, Sums, register};

@@ -9,7 +9,6 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tumen::Builder;
 use tumen::testing::TestCluster;
-use tumen_core::cluster::feature::Feature;
 
 use self::application::{Database, Fault, PARTITIONS, Seen, add, cart, catch_up, events, recreate};
 use crate::SECOND;
@@ -191,47 +190,4 @@ async fn a_start_during_an_outage_keeps_few_cursors_in_memory() {
     database.assert_equals(&cluster, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await;
     assert_eq!(database.applied("2398"), [vec![Seen::Reset], events([1, 2])].concat());
     assert_eq!(database.applied("2399"), [Seen::Reset, Seen::Event(1), Seen::Deleted]);
-}
-
-fn older(database: &Database) -> impl Fn(Builder) -> Builder + Send + Sync + use<> {
-    let program = database.program(None);
-    move |node| program(node).hide_feature(Feature::Projections)
-}
-
-#[tokio::test]
-async fn a_projection_waits_for_the_upgrade_and_then_keeps_older_nodes_out() {
-    let database = Database::new();
-    let cluster = TestCluster::new(3).seed(1).disks().start(older(&database)).await;
-    add(&cluster, "ann", [1]).await;
-    cluster.deploy(database.program(Some(1)));
-    for number in 0..2 {
-        cluster.restart(number).await;
-        cluster.settle().await;
-    }
-    add(&cluster, "ann", [2]).await;
-    sleep(2 * SECOND).await;
-    let reason = cluster.node(0).admin().projections().await.unwrap().remove(0).reason;
-    assert_eq!(reason.unwrap(), "a projection needs tumen 0.1.11 on all nodes; upgrade node-2 first");
-    assert_eq!(database.applied("ann"), []);
-
-    cluster.restart(2).await;
-    cluster.settle().await;
-    database.assert_equals(&cluster, &["ann"]).await;
-    sleep(SECOND).await;
-
-    let is_member = || cluster.node(0).snapshot().is_some_and(|it| it.names(cluster.node(2).runtime().id()));
-    cluster.deploy(older(&database));
-    cluster.restart(2).await;
-    sleep(8 * SECOND).await;
-    assert!(!is_member());
-
-    cluster.stop(2).await;
-    cluster.deploy(database.program(None));
-    cluster.restart_all().await;
-    cluster.rolling_restart().await;
-    sleep(SECOND).await;
-    cluster.deploy(older(&database));
-    cluster.restart(2).await;
-    cluster.settle().await;
-    assert!(is_member());
 }

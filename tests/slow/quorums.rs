@@ -3,10 +3,12 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::time::{Instant, sleep};
-use tumen::http::shapes::{LossPreview, LossState};
+use tumen::__cli::shapes::{LossPreview, LossState};
+use tumen::Builder;
+use tumen::admin::ClusterSetting;
+use tumen::partitions::PartitionId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, ClusterSetting, PartitionId};
 
 use crate::kinds::{Kind, add, register};
 use crate::{SECOND, assert_fails};

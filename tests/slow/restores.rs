@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use tumen::health::Status;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Backup, Builder, Mode};
+use tumen::worker::Backup;
+use tumen::{Builder, Mode};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};
@@ -295,6 +296,7 @@ async fn assert_whole(cluster: &TestCluster) {
         );
     }
     let booked = node
+        .admin()
         .list_partitions()
         .into_iter()
         .map(async |it| node.call_partition(it.id, BookedAtStart).await.unwrap());

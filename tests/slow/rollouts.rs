@@ -1,11 +1,11 @@
 //! The probes of a rollout stop a release whose actors can't start, and keep the nodes in service during an outage.
 
 use tokio::time::{Instant, sleep};
-use tumen::names::ChildSpec;
+use tumen::cluster::RebalancePolicy;
 use tumen::prelude::*;
 use tumen::supervision::ActorId;
 use tumen::testing::{Hook, Injection, TestCluster};
-use tumen::{Builder, RebalancePolicy};
+use tumen::{Builder, ChildSpec};
 
 use crate::SECOND;
 use crate::http_client::http;

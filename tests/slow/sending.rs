@@ -8,9 +8,10 @@ mod bank;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tumen::Builder;
+use tumen::entity::Returned;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, Returned};
 
 use self::application::*;
 use crate::SECOND;
@@ -33,7 +34,7 @@ async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operat
     cluster.crash(cluster.primary_of("ben")).await;
     cluster.rolling_restart().await;
     let node = cluster.node(1);
-    let mut dead = Vec::<tumen::UndeliveredMessage>::new();
+    let mut dead = Vec::<tumen::admin::UndeliveredMessage>::new();
     while let Some(next) =
         node.admin().dead_letters(dead.last().map_or("", |last| &last.id), 1).await.unwrap().pop()
     {

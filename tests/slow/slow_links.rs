@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use tumen::http::shapes::{CatchingUp, Moves};
+use tumen::__cli::shapes::{CatchingUp, Moves};
 use tumen::prelude::*;
 use tumen::testing::{Recorder, TestCluster, TestClusterBuilder};
 use tumen_core::wire::stable_hash;

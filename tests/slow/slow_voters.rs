@@ -18,11 +18,14 @@ async fn serves_and_fails_over(lease: Duration, round_trip: Duration) {
     under_load(&cluster, 3, async |load| {
         cluster.set_latency(round_trip / 2);
         sleep(4 * SECOND).await;
-        let version = cluster.node(0).current_epoch();
+        let version = cluster.node(0).admin().current_epoch();
         for _ in 0..3 {
             load.assert_served(&nodes, round_trip * 5).await;
         }
-        assert_eq!((cluster.node(0).current_epoch(), reason(&cluster, 0, "voters_slow")), (version, None));
+        assert_eq!(
+            (cluster.node(0).admin().current_epoch(), reason(&cluster, 0, "voters_slow")),
+            (version, None)
+        );
         cluster.split(&nodes[..1]);
         sleep(20 * SECOND).await;
         load.assert_served(&nodes[1..], round_trip * 5).await;

@@ -93,12 +93,12 @@ async fn a_full_node_rejects_streams_before_their_handlers() {
 
     for node in cluster.ready_nodes() {
         let build = node.shard::<Build>("builds", "a");
-        let refusals = [
+        let rejections = [
             node.entity::<Room>(&key).once_for("key").unwrap().count(1, Then::Finish).await,
             node.worker::<Feed>(&key).count(1, Then::Finish).await,
             build.count(1, Then::Finish).await,
         ];
-        assert_eq!(refusals.map(|it| it.unwrap_err().code()), ["overloaded"; 3]);
+        assert_eq!(rejections.map(|it| it.unwrap_err().code()), ["overloaded"; 3]);
         assert_eq!(build.opened().await.unwrap(), 0);
     }
     assert_eq!(metric(&cluster, owner, "tumen_streams_refused_total").await, 6);

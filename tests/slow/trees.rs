@@ -6,8 +6,8 @@ mod storm;
 
 use serde_json::Value;
 use tokio::time::sleep;
-use tumen::SplitPolicy;
-use tumen::names::ChildSpec;
+use tumen::ChildSpec;
+use tumen::cluster::SplitPolicy;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 

@@ -97,7 +97,7 @@ macro_rules! version {
                 }
             }
 
-            impl tumen::Backup for Till {
+            impl tumen::worker::Backup for Till {
                 fn parts(&self, _: &[u8]) -> impl Iterator<Item = (Vec<u8>, Change)> {
                     self.stored.clone().into_iter().map(|(key, it)| (key.clone().into_bytes(), Change::Store(key, it)))
                 }
@@ -201,9 +201,7 @@ async fn the_effect_of_an_unknown_field_or_variant_of_a_change_outlasts_the_log(
         (r#"{"Pay": ["ann", {"amount": 10, "tip": 5}]}"#, "12 {}", "17 {}"),
         (r#""Double""#, "2 {}", "3 {}"),
     ] {
-        let builder = TestCluster::new(1).seed(1).disks();
-        let builder = if change == ADD_TIP { builder.old_format() } else { builder };
-        let cluster = builder.start(old::register).await;
+        let cluster = TestCluster::new(1).seed(1).disks().start(old::register).await;
         commit(&cluster, ADD_ONE).await.unwrap();
         deploy(&cluster, new::register).await;
         commit(&cluster, change).await.unwrap();

@@ -9,9 +9,10 @@ use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tumen::Watched;
+use tumen::entity::EventId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{EventId, Watched};
 
 use self::application::*;
 use crate::{SECOND, assert_fails};

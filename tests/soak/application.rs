@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use tokio::time::{sleep, timeout};
-use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::supervision::Supervision;
-use tumen::{Builder, EffectContext, ReplyTo, StreamTo};
+use tumen::{Builder, ChildSpec, EffectContext, ReplyTo, StreamTo};
 
 const MOMENT: Duration = Duration::from_millis(50);
 const MINUTE: Duration = Duration::from_secs(60);

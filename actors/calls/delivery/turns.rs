@@ -217,7 +217,7 @@ impl<'a> Turn<'a> {
 
     /// Records that the call was shed at its gate.
     #[cold]
-    pub(crate) fn handle_refused_at_gate(self, delivery: &mut Delivery) {
+    pub(crate) fn handle_rejected_at_gate(self, delivery: &mut Delivery) {
         self.record_rejection(Limit::Node);
         if let Some(mut place) = delivery.turn.take() {
             place.end(true);
@@ -238,7 +238,7 @@ impl<'a> Turn<'a> {
     pub(crate) fn measure_slow(self, delivery: &mut Delivery, took: Duration) {
         let watch = delivery.watch.take();
         let place = delivery.turn.take();
-        if delivery.caller().is_none() || delivery.is_refused {
+        if delivery.caller().is_none() || delivery.is_rejected {
             return;
         }
 

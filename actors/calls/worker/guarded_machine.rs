@@ -2,7 +2,6 @@
 //! share, so a panic must not unwind into those tasks.
 
 use bytes::Bytes;
-use tumen_core::encoding::Encoding;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::identity::LogPosition;
@@ -72,12 +71,12 @@ impl StateMachine for GuardedMachine {
         self.change(|machine| machine.restore(snapshot))
     }
 
-    fn write_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
-        self.read(|machine| machine.write_state(encoding))
+    fn write_state(&self) -> Result<StoredState, MachineError> {
+        self.read(|machine| machine.write_state())
     }
 
-    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
-        self.read(|machine| machine.write_known_state(encoding))
+    fn write_known_state(&self) -> Result<StoredState, MachineError> {
+        self.read(|machine| machine.write_known_state())
     }
 
     fn read_state(&mut self, state: &StoredState) -> Result<Completeness, MachineError> {

@@ -110,7 +110,7 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     let Some(vote) = leading_vote(&raft) else { return false };
     let at = shared.clock.now();
     // A leader counts itself among the majority.
-    shared.connections.record_contact(true);
+    shared.connections.record_contact();
 
     // Don't try without a connected majority, because openraft would log an error for each voter, several times a
     // second.

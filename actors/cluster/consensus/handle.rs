@@ -127,7 +127,7 @@ impl Handle {
     /// them.
     ///
     /// The other nodes must be reachable, and their number must be even, so that the number of voters is odd. Returns
-    /// [`CommandOutcome::Founded`], or [`CommandOutcome::AlreadyFounded`]. The same holds for a call after a restart in the middle of
+    /// [`CommandOutcome::Bootstrapped`], or [`CommandOutcome::AlreadyBootstrapped`]. The same holds for a call after a restart in the middle of
     /// the bootstrap.
     pub async fn bootstrap_cluster(
         &self,
@@ -163,11 +163,11 @@ impl Handle {
         for piece in inherited.pieces(PIECE_COST) {
             match self.commit(Command::InheritConfiguration(piece), deadline).await? {
                 CommandOutcome::ConfigurationInherited => {}
-                CommandOutcome::AlreadyFounded { .. } => break,
-                refused => return Ok(refused),
+                CommandOutcome::AlreadyBootstrapped { .. } => break,
+                rejected => return Ok(rejected),
             }
         }
-        self.commit(Command::FoundCluster(bootstrap), deadline).await
+        self.commit(Command::Bootstrap(bootstrap), deadline).await
     }
 
     /// Returns how long a majority of the voters has recently taken to respond, if this node has sent them requests.
@@ -381,7 +381,7 @@ impl Handle {
 impl From<RequestError> for VoterNotReady {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::Refused(reason) => Self::Refused(reason),
+            RequestError::Rejected(reason) => Self::Rejected(reason),
             RequestError::Port(_)
             | RequestError::Timeout
             | RequestError::TooManyRequests

@@ -48,13 +48,8 @@ impl VoterConnections {
     }
 
     /// Records a contact with a leader. Call this before acknowledging the leader's message.
-    pub(super) fn record_contact(&self, has_lease_setting: bool) {
-        let now = self.clock.now();
-        if has_lease_setting {
-            self.contacts.lock().handle_contact(now);
-        } else {
-            self.contacts.lock().handle_unknown_leader(now);
-        }
+    pub(super) fn record_contact(&self) {
+        self.contacts.lock().handle_contact(self.clock.now());
     }
 }
 
@@ -106,9 +101,9 @@ impl VoterConnection {
             RequestError::Timeout | RequestError::UnexpectedReply => {
                 RPCError::Network(NetworkError::new(&error))
             }
-            RequestError::Refused(VoterRejection::TooLong) => PayloadTooLarge::new_entries_hint(1).into(),
+            RequestError::Rejected(VoterRejection::TooLong) => PayloadTooLarge::new_entries_hint(1).into(),
             // openraft retries other errors immediately. `Unreachable` makes it wait, which prevents a busy loop.
-            RequestError::Port(_) | RequestError::Refused(_) | RequestError::TooManyRequests => {
+            RequestError::Port(_) | RequestError::Rejected(_) | RequestError::TooManyRequests => {
                 unreachable(&error)
             }
         })
@@ -151,7 +146,7 @@ impl RaftNetwork<TypeConfig> for VoterConnection {
         let last = rpc.last_log_id;
         let term = Term(rpc.vote.leader_id.term);
         let VoterConnections { contacts, clock, log_behind, .. } = &self.connections;
-        contacts.lock().handle_candidacy(clock.now(), term);
+        contacts.lock().handle_candidacy(term);
         let (response, silence) = match self.send_request(Request::Vote(rpc), &option).await? {
             Reply::Vote(response) => (response, None),
             Reply::VoteAfterSilence { response, silence } => (response, Some(silence)),

@@ -94,7 +94,7 @@ impl RaftLog {
         // Without a snapshot, the whole log still exists, and it begins with the bootstrap record.
         let first = LogReader { store: store.clone() }.entries(keys(&(..)), ENTRIES_SIZE_MAX)?;
         Ok(first.iter().filter_map(command_of).find_map(|command| match command {
-            Command::FoundCluster(bootstrap) => Some(bootstrap.clone()),
+            Command::Bootstrap(bootstrap) => Some(bootstrap.clone()),
             _ => None,
         }))
     }
@@ -524,16 +524,6 @@ fn machine_write_error<E: std::error::Error + 'static>(error: E) -> StorageError
 
 // The complete state of a voter, read from its store or written to it.
 
-/// Returns the state that follows `applied` if the rest of the log is committed.
-pub(super) fn state_after_log(store: &Store, applied: &AppliedState) -> Result<ControlState, StorageError> {
-    let rest = LogReader { store: store.clone() }.entries(keys(&(applied.index()..)), usize::MAX)?;
-    let mut state = ControlState::clone(&applied.state);
-    for command in rest.iter().filter_map(command_of) {
-        state.apply(command);
-    }
-    Ok(state)
-}
-
 /// Contents of a voter's store.
 #[derive(Debug, Default)]
 pub struct StoredRaftState {
@@ -625,3 +615,15 @@ pub fn initial_records(
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<RaftEntry>("raft_store::RaftEntry");
+        crate::pinned::assert_bytes::<StoredSnapshot>("raft_store::StoredSnapshot");
+        crate::pinned::assert_bytes::<Vote>("raft_store::Vote");
+    }
+}

@@ -50,18 +50,6 @@ pub trait RaftPort: Send + Sync + 'static {
     fn is_connected(&self, _node: &NodeName) -> bool {
         true
     }
-
-    /// Returns true if a node is known to have `Feature::LeaseSetting`. It then grants the committed lease, and reads votes
-    /// that report the last contact with a leader.
-    fn has_lease_setting(&self, _node: &NodeName) -> bool {
-        false
-    }
-
-    /// Returns the lease duration with which a connected node was started, if the node doesn't have
-    /// `Feature::LeaseSetting`.
-    fn older_lease(&self, _node: &NodeName) -> Option<Duration> {
-        None
-    }
 }
 
 /// Why a message was not sent.
@@ -125,8 +113,9 @@ pub(super) enum Reply {
     PreVote(bool),
     Done,
     StoreId(StoreId),
-    Refused(VoterRejection),
-    /// A [`Reply::Vote`] with the time since the voter's last contact with a leader. It needs `Feature::LeaseSetting`.
+    #[serde(rename = "Refused")]
+    Rejected(VoterRejection),
+    /// A [`Reply::Vote`] with the time since the voter's last contact with a leader.
     VoteAfterSilence {
         response: VoteResponse<u64>,
         silence: Duration,
@@ -167,7 +156,7 @@ pub(super) enum RequestError {
     #[error("no reply in time")]
     Timeout,
     #[error(transparent)]
-    Refused(#[from] VoterRejection),
+    Rejected(#[from] VoterRejection),
     #[error("too many requests are open")]
     TooManyRequests,
     #[error("the reply does not match the request")]
@@ -224,7 +213,7 @@ impl RpcChannel {
 
         self.port.send(node, body)?;
         match tokio::time::timeout(deadline, reply).await {
-            Ok(Ok(Reply::Refused(reason))) => Err(RequestError::Refused(reason)),
+            Ok(Ok(Reply::Rejected(reason))) => Err(RequestError::Rejected(reason)),
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) | Err(_) => {
                 self.round_trips().handle_overdue(id, sent_at);
@@ -280,6 +269,19 @@ fn encode(message: &Message) -> Option<Bytes> {
 /// Decodes a message.
 pub(super) fn decode(body: &[u8]) -> Result<Message, codec::DecodeError> {
     codec::decode(body, MESSAGE_LEN_MAX)
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<Message>("rpc::Message");
+        crate::pinned::assert_bytes::<Request>("rpc::Request");
+        crate::pinned::assert_bytes::<Reply>("rpc::Reply");
+        crate::pinned::assert_bytes::<VoterRejection>("rpc::VoterRejection");
+    }
 }
 
 #[cfg(test)]

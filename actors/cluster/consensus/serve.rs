@@ -2,17 +2,16 @@
 //! openraft instance.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use tokio::sync::oneshot;
 use tumen_core::ids::{NodeName, StoreId};
 
+use super::bare_heartbeats;
 use super::rpc::{self, Message, Reply, Request, VoterRejection};
 use super::shared::{ConsensusMsg, ConsensusParts};
 use super::types::Raft;
-use super::{bare_heartbeats, older_leader};
 use crate::codec::FRAME_LEN_MAX;
 use crate::task;
 
@@ -25,14 +24,12 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
             if matches!(request, Request::Append(_)) {
                 // Record the contact before openraft sees the request, so that no later vote reports an earlier
                 // contact.
-                shared.connections.record_contact(shared.connections.exchange.port.has_lease_setting(from));
+                shared.connections.record_contact();
             }
-            // Read this now, because the session may close before the task runs.
-            let older_lease = shared.connections.exchange.port.older_lease(from);
 
             // A bare heartbeat is acknowledged without a permit, because requests that are waiting for the disk may
             // hold all permits.
-            if older_lease.is_none() && bare_heartbeats::accepts(shared, store_id, &request) {
+            if bare_heartbeats::accepts(shared, store_id, &request) {
                 shared.record_leader_message();
                 return shared.connections.exchange.reply(
                     from,
@@ -42,14 +39,12 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
             }
 
             let Ok(permit) = Arc::clone(&shared.serving_permits).try_acquire_owned() else {
-                return shared.connections.exchange.reply(from, id, Reply::Refused(VoterRejection::Busy));
+                return shared.connections.exchange.reply(from, id, Reply::Rejected(VoterRejection::Busy));
             };
             let shared = Arc::clone(shared);
             let from = from.clone();
             task::spawn(async move {
-                let reply = serve(&shared, &from, older_lease, store_id, request)
-                    .await
-                    .unwrap_or_else(Reply::Refused);
+                let reply = serve(&shared, &from, store_id, request).await.unwrap_or_else(Reply::Rejected);
                 shared.connections.exchange.reply(&from, id, reply);
                 drop(permit);
             });
@@ -60,7 +55,6 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
 async fn serve(
     shared: &ConsensusParts,
     from: &NodeName,
-    older_lease: Option<Duration>,
     store_id: Option<StoreId>,
     request: Request,
 ) -> Result<Reply, VoterRejection> {
@@ -84,10 +78,7 @@ async fn serve(
 
     match request {
         Request::Append(rpc) => {
-            let response = match older_lease {
-                Some(lease) => older_leader::append(shared, &raft, from, lease, rpc).await?,
-                None => raft.append_entries(rpc).await.map_err(|error| VoterRejection::failed(&error))?,
-            };
+            let response = raft.append_entries(rpc).await.map_err(|error| VoterRejection::failed(&error))?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                 shared.record_leader_message();
             }
@@ -97,13 +88,7 @@ async fn serve(
             shared.cast(ConsensusMsg::RivalStands);
             let response = raft.vote(rpc).await.map_err(|error| VoterRejection::failed(&error))?;
             let silence = shared.connections.contacts.lock().silence(shared.clock.now());
-            if let Some(silence) = silence
-                && shared.connections.exchange.port.has_lease_setting(from)
-            {
-                Ok(Reply::VoteAfterSilence { response, silence })
-            } else {
-                Ok(Reply::Vote(response))
-            }
+            Ok(Reply::VoteAfterSilence { response, silence })
         }
         Request::Snapshot(rpc) => {
             let end = rpc.offset.saturating_add(rpc.data.len() as u64);

@@ -114,8 +114,6 @@ pub(super) struct ConsensusParts {
     pub(super) commit_permits: Semaphore,
     /// Held during a change of voters.
     pub(super) voter_change_lock: tokio::sync::Mutex<()>,
-    /// The last leader that was rejected because of its lease duration.
-    pub(super) refused_leader: Mutex<Option<Vote>>,
     last_leader: LastLeader,
     successor: Mutex<Option<NodeName>>,
     next_proposal_id: AtomicU64,
@@ -166,7 +164,6 @@ impl ConsensusParts {
             serving_permits: Arc::new(Semaphore::new(SERVING_MAX)),
             commit_permits: Semaphore::new(COMMITTING_MAX),
             voter_change_lock: tokio::sync::Mutex::default(),
-            refused_leader: Mutex::default(),
             last_leader: LastLeader::default(),
             successor: Mutex::default(),
             next_proposal_id: AtomicU64::new(clock::random_u64()),

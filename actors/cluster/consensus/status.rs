@@ -141,7 +141,7 @@ pub enum VoterNotReady {
     Silent,
     /// The node rejected the request.
     #[error(transparent)]
-    Refused(#[from] VoterRejection),
+    Rejected(#[from] VoterRejection),
     /// It did not catch up within the deadline.
     #[error("it did not catch up in time")]
     Behind,

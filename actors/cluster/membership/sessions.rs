@@ -42,7 +42,7 @@ impl PeerSessions {
                     inner.up.remove(&peer.node);
                 }
             }
-            Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => {}
+            Event::ControlStalled { .. } | Event::Rejected { .. } | Event::DialFailed { .. } => {}
         }
         // Called under the lock, because two events could otherwise arrive in the wrong order.
         inner.listeners.values().for_each(|listener| listener(event.clone()));

@@ -67,7 +67,7 @@ impl Attempt {
     pub(crate) fn id(&self) -> AttemptId {
         AttemptId {
             number: self.effect.number,
-            effect: id_of(self.effect.letter().to).unwrap_or_default(),
+            effect: id_of(self.effect.sent_message().to).unwrap_or_default(),
             attempt: self.effect.progress.attempts + 1,
         }
     }
@@ -112,7 +112,7 @@ impl Attempt {
 
             // After a deletion or a restore, the reader thread may have found the events of another entity with this key.
             let present =
-                messages.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
+                messages.effects().get(self.effect.number).map(|it| Cursor::of(&it.sent_message()).position);
             // Wait for the quorum after the read, so that no failover can undo an event in the batch.
             let quorum = log.wait_for_quorum(None).ok().flatten();
             let may_run = present == Some(position) && may_run(quorum, &lease_guard, true).await;
@@ -153,7 +153,7 @@ impl Attempt {
             batch,
         });
 
-        let message = self.effect.letter();
+        let message = self.effect.sent_message();
         let callers =
             message.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
         // The effect has its own label in the call chain, because a call from the effect to its entity is not a cycle.
@@ -188,7 +188,7 @@ impl Attempt {
             Some(reason @ Suspension::Culprit(_)) => {
                 return Some(Err(EffectError::Fatal(reason.to_string())));
             }
-            Some(reason) => return Some(Err(EffectError::Refused(reason.to_string()))),
+            Some(reason) => return Some(Err(EffectError::Denied(reason.to_string()))),
             None => {}
         }
 

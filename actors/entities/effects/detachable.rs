@@ -48,7 +48,7 @@ pub(super) struct Detachable {
 impl Detachable {
     pub(crate) fn new(attempt: Attempt, partition: &Partition) -> Self {
         let per_node = Arc::clone(&partition.records.kinds().per_node);
-        let message = attempt.effect.letter();
+        let message = attempt.effect.sent_message();
         let part = Part::Task { name: message.name.into(), entity: Some(message.from.into()) };
         let supervised = partition.supervised.watch_part(part, StopSignal::default());
 

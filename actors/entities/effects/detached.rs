@@ -105,7 +105,7 @@ impl Detached {
 
         // The outcome follows from the effect as it was before the attempt.
         effect.progress.attempts = from.attempt.saturating_sub(1);
-        let queue = Queue::of(partition.records.kinds(), &effect.letter());
+        let queue = Queue::of(partition.records.kinds(), &effect.sent_message());
         let step = outcome::of_attempt(partition, messages, queue.kind(), &effect, end);
         if step.is_some_and(|step| !outcome::log_first(&mut [step].into(), partition, messages)) {
             // The attempt's node keeps the outcome, so that a further move can't lose it.
@@ -141,7 +141,7 @@ impl Detached {
                     return true;
                 }
 
-                let message = effect.letter();
+                let message = effect.sent_message();
                 tracing::warn!(entity = ?message.from, effect = message.name, "attempt of an effect abandoned, its node is gone or silent");
                 steps.push_back(outcome::of_interruption(effect));
                 false
@@ -167,4 +167,16 @@ fn answer(messages: &mut MessageStore, report: Delivery, instruction: Instructio
     }
     messages.activate();
     messages.quorum.hold(report, encode_reply(&instruction));
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<AttemptReport>("detached::AttemptReport");
+        crate::pinned::assert_bytes::<End>("detached::End");
+        crate::pinned::assert_bytes::<Instruction>("detached::Instruction");
+    }
 }

@@ -18,7 +18,7 @@ use tumen_core::supervision::Work;
 use super::attempt::End;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::clock::random_u64;
-use crate::entities::messages::retries::{self, RETRY_REFUSED_FOR};
+use crate::entities::messages::retries::{self, RETRY_REJECTED_FOR};
 use crate::entities::messages::store::{MOVED_AT_ONCE, MOVED_LEN, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::projections::cursors;
@@ -124,7 +124,7 @@ fn advancing_together(
 }
 
 fn rewriting(effect: &Effect, progress: &EffectProgress) -> Moves {
-    let message = DurableMessage { cause: &progress.encode(), ..effect.letter() }.encode();
+    let message = DurableMessage { cause: &progress.encode(), ..effect.sent_message() }.encode();
     Moves { rewritten: vec![(MessageLocation::Inbox, effect.number, message)], ..Moves::default() }
 }
 
@@ -162,7 +162,7 @@ pub(super) fn of_attempt(
 ) -> Option<Step> {
     let mut effect = messages.shared.effects().get(before.number)?.clone();
     // The first attempt of a projection is counted only now, and only if it has not succeeded.
-    if is_projection(effect.letter().name) {
+    if is_projection(effect.sent_message().name) {
         effect.progress.attempts = effect.progress.attempts.max(1);
     }
 
@@ -175,7 +175,7 @@ pub(super) fn of_attempt(
             let resume_at = Some(UnixMillis(0));
             return Some(Step { number: effect.number, plan: Plan::Advance(delivered), resume_at });
         }
-        End::Returned { result: Err(EffectError::Refused(reason)), .. } => {
+        End::Returned { result: Err(EffectError::Denied(reason)), .. } => {
             return Some(of_rejection(partition, messages, before, reason));
         }
         End::Returned { result, next_pause, details } => (result, next_pause, details),
@@ -209,7 +209,7 @@ fn record_work(partition: &Partition, effect: &Effect, end: &End) {
         }
     };
 
-    let DurableMessage { from: entity, name, .. } = effect.letter();
+    let DurableMessage { from: entity, name, .. } = effect.sent_message();
     let run = if is_projection(name) {
         WorkRun::of_entity(Work::Projection, entity, short_name(name))
     } else {
@@ -230,7 +230,7 @@ fn of_failure(
     let now = partition.unix();
     let since = effect.progress.failing_since.unwrap_or(now);
     let attempts = effect.progress.attempts;
-    let DurableMessage { from: entity, name, .. } = effect.letter();
+    let DurableMessage { from: entity, name, .. } = effect.sent_message();
     let error = with_details(text, details);
     let Some(delay) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
         tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
@@ -281,7 +281,7 @@ pub(super) fn of_cancellation(
 }
 
 pub(super) fn of_unknown_kind(partition: &Partition, messages: &MessageStore, effect: &Effect) -> Step {
-    let name = effect.letter().name;
+    let name = effect.sent_message().name;
     if is_projection(name) {
         return Step { number: effect.number, plan: Plan::Abandon, resume_at: None };
     }
@@ -294,12 +294,12 @@ pub(super) fn of_unknown_kind(partition: &Partition, messages: &MessageStore, ef
 /// deploy. The wait doesn't count as an attempt.
 fn of_rejection(partition: &Partition, messages: &MessageStore, effect: &Effect, error: String) -> Step {
     let now = partition.unix();
-    let waited = between(messages.shared.effects().handle_refused(now, effect.number), now);
-    if waited >= RETRY_REFUSED_FOR {
+    let waited = between(messages.shared.effects().handle_rejected(now, effect.number), now);
+    if waited >= RETRY_REJECTED_FOR {
         return burying(partition, effect, error);
     }
 
-    let DurableMessage { from: entity, name, .. } = effect.letter();
+    let DurableMessage { from: entity, name, .. } = effect.sent_message();
     tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
     // This delay is not stored, because the next primary may already run the new version.
     let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
@@ -314,7 +314,7 @@ fn giving_up(
     error: &EffectError,
     details: Option<&str>,
 ) -> Step {
-    let response = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
+    let response = match catch_panic(|| kind.code.abandon(effect.sent_message(), error)) {
         Ok(Ok(response)) => response,
         Ok(Err(reason)) => return of_rejection(partition, messages, effect, reason.to_string()),
         Err(panic) => return of_rejection(partition, messages, effect, format!("it panicked: {panic}")),
@@ -335,7 +335,7 @@ fn answering(partition: &Partition, effect: &Effect, response: Option<&Bytes>) -
     if !effect.drops_result
         && let Some(body) = response
     {
-        let durable_message = effect.letter();
+        let durable_message = effect.sent_message();
         let name = &format!("{}{RESULT_SUFFIX}", durable_message.name);
         let message = MessageId::of(name).in_encoding(Encoding::Named);
         // The result has no sender, so it becomes a dead letter if the entity rejects it.
@@ -358,8 +358,8 @@ fn answering(partition: &Partition, effect: &Effect, response: Option<&Bytes>) -
 /// Turns the effect into a dead letter. If there is no capacity for one, it remains a failing effect. So does a
 /// projection, whose later changes would otherwise be lost.
 fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
-    if !is_projection(effect.letter().name)
-        && let Some(moves) = retries::burying(partition, effect.number, &effect.letter(), &error)
+    if !is_projection(effect.sent_message().name)
+        && let Some(moves) = retries::burying(partition, effect.number, &effect.sent_message(), &error)
     {
         return Step::ending(effect.number, moves);
     }

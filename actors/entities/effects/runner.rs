@@ -148,7 +148,7 @@ impl Effects {
             // An attempt that finishes in place would prolong the node's shutdown, or be aborted by it.
             let is_too_late =
                 queue.policy().finishes_in_place && partition.records.kinds().per_node.in_place.is_stopping();
-            if is_too_late || effect.is_claimed() || suspects.holds_message(&effect.letter()) {
+            if is_too_late || effect.is_claimed() || suspects.holds_message(&effect.sent_message()) {
                 messages.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
                 continue;
             }
@@ -250,11 +250,10 @@ impl Effects {
         self.unlogged.extend(outcome::of_attempt(partition, messages, Some(&*turn.kind), &effect, end));
     }
 
-    /// Called when the partition leaves this node. Attempts that finish in place keep running, provided that every
-    /// later primary will wait for them (O21).
+    /// Called when the partition leaves this node. Attempts that finish in place keep running, and every later
+    /// primary waits for them (O21).
     fn detach(&mut self, partition: &Partition, messages: &mut MessageStore) {
-        let may_detach = !partition.supervised.is_replaced()
-            && partition.router.routing_table().all_know_detached_attempts();
+        let may_detach = !partition.supervised.is_replaced();
         for attempt in std::mem::take(&mut self.detachable) {
             let number = attempt.id.number;
             let mark =

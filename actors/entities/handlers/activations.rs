@@ -1,5 +1,5 @@
 //! The table of a partition's active (in-memory) entities. An entity's id is looked up once for each message. After
-//! that, the entity is addressed by its slot, an `ActivationPlace`.
+//! that, the entity is addressed by its slot, an `ActivationSlot`.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -27,7 +27,7 @@ use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::TurnEntity;
 use crate::entities::kind::EntityKind;
 use crate::entities::messages::store::InboxMessage;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::per_node::PerNode;
 use crate::overload::backlog::Backlog;
 
@@ -45,7 +45,7 @@ pub(crate) struct Activations {
 struct Indexed {
     /// Stored so that the index can be resized without reading the entities.
     hash: u64,
-    place: ActivationPlace,
+    slot: ActivationSlot,
 }
 
 /// An active entity.
@@ -100,7 +100,7 @@ pub(crate) enum Cause {
     /// The result is about to be logged, for a call whose handler has finished or for any abandoned handler.
     Logging,
     /// A sent message from the entity's inbox.
-    Letter(Box<InboxMessage>),
+    SentMessage(Box<InboxMessage>),
     Reminder,
     Timer,
     /// The entity is being activated again after one of its tasks failed.
@@ -112,7 +112,7 @@ impl Cause {
     pub(crate) const fn work(&self) -> Work {
         match self {
             Self::Call(_) => Work::Call,
-            Self::Letter(_) => Work::Letter,
+            Self::SentMessage(_) => Work::SentMessage,
             Self::Reminder => Work::Reminder,
             Self::Loading
             | Self::Held { .. }
@@ -132,9 +132,9 @@ impl Activations {
         per_node: Arc<PerNode>,
         stored: Option<EntityRecord>,
         now: Instant,
-    ) -> ActivationPlace {
+    ) -> ActivationSlot {
         kind.counters.active.fetch_add(1, Ordering::Relaxed);
-        let place = ActivationPlace(self.all.insert(Activation {
+        let slot = ActivationSlot(self.all.insert(Activation {
             id: id.into(),
             kind,
             len: 0,
@@ -155,14 +155,14 @@ impl Activations {
         }));
 
         let hash = self.hasher.hash_one(id.as_bytes());
-        self.by_id.insert_unique(hash, Indexed { hash, place }, |it| it.hash);
-        self[place].set_stored(stored);
-        place
+        self.by_id.insert_unique(hash, Indexed { hash, slot }, |it| it.hash);
+        self[slot].set_stored(stored);
+        slot
     }
 
-    pub(crate) fn remove(&mut self, place: ActivationPlace) {
-        let hash = self.hasher.hash_one(self.all.remove(place.0).id.as_bytes());
-        if let Ok(entry) = self.by_id.find_entry(hash, |it| it.place == place) {
+    pub(crate) fn remove(&mut self, slot: ActivationSlot) {
+        let hash = self.hasher.hash_one(self.all.remove(slot.0).id.as_bytes());
+        if let Ok(entry) = self.by_id.find_entry(hash, |it| it.slot == slot) {
             entry.remove();
         }
         // Free the memory after a burst. The gap between the factors 8 and 2 keeps the map from resizing constantly.
@@ -173,21 +173,21 @@ impl Activations {
     }
 
     #[inline]
-    pub(crate) fn find(&self, id: &str) -> Option<ActivationPlace> {
+    pub(crate) fn find(&self, id: &str) -> Option<ActivationSlot> {
         let hash = self.hasher.hash_one(id.as_bytes());
-        self.by_id.find(hash, |it| it.hash == hash && *self[it.place].id == *id).map(|it| it.place)
+        self.by_id.find(hash, |it| it.hash == hash && *self[it.slot].id == *id).map(|it| it.slot)
     }
 
     /// Prefetches into the CPU cache what the handlers of these entities will read.
     pub(crate) fn warm_up(&self, ids: &[&[u8]]) {
         let place_of = |id: &&[u8]| {
             let hash = self.hasher.hash_one(id);
-            self.by_id.find(hash, |it| it.hash == hash).map(|it| it.place)
+            self.by_id.find(hash, |it| it.hash == hash).map(|it| it.slot)
         };
         // Each pass depends on what the previous pass loads. Within a pass, the memory loads overlap.
-        let places: SmallVec<[ActivationPlace; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
-        places.iter().for_each(|place| will_use(&self[*place]));
-        places.iter().for_each(|place| self[*place].warm_up());
+        let slots: SmallVec<[ActivationSlot; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
+        slots.iter().for_each(|slot| will_use(&self[*slot]));
+        slots.iter().for_each(|slot| self[*slot].warm_up());
     }
 
     pub(crate) fn get(&self, id: &str) -> Option<&Activation> {
@@ -195,8 +195,8 @@ impl Activations {
     }
 
     /// Returns the entity in this slot, or `None` if the slot has been freed.
-    pub(crate) fn at(&self, place: ActivationPlace) -> Option<&Activation> {
-        self.all.get(place.0)
+    pub(crate) fn at(&self, slot: ActivationSlot) -> Option<&Activation> {
+        self.all.get(slot.0)
     }
 
     pub(crate) fn is_busy(&self, id: &str) -> bool {
@@ -204,29 +204,29 @@ impl Activations {
     }
 
     pub(crate) fn is_handling_durable_message(&self, id: &str) -> bool {
-        self.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
+        self.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::SentMessage(_))))
     }
 
     pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
-    pub(crate) fn places(&self) -> Vec<ActivationPlace> {
-        self.all.iter().map(|(place, _)| ActivationPlace(place)).collect()
+    pub(crate) fn slots(&self) -> Vec<ActivationSlot> {
+        self.all.iter().map(|(slot, _)| ActivationSlot(slot)).collect()
     }
 }
 
-impl Index<ActivationPlace> for Activations {
+impl Index<ActivationSlot> for Activations {
     type Output = Activation;
 
-    fn index(&self, place: ActivationPlace) -> &Activation {
-        &self.all[place.0]
+    fn index(&self, slot: ActivationSlot) -> &Activation {
+        &self.all[slot.0]
     }
 }
 
-impl IndexMut<ActivationPlace> for Activations {
-    fn index_mut(&mut self, place: ActivationPlace) -> &mut Activation {
-        &mut self.all[place.0]
+impl IndexMut<ActivationSlot> for Activations {
+    fn index_mut(&mut self, slot: ActivationSlot) -> &mut Activation {
+        &mut self.all[slot.0]
     }
 }
 

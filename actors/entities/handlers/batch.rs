@@ -19,8 +19,8 @@ use crate::calls::delivery::{Delivery, PendingReply};
 use crate::entities::kind::Trigger;
 use crate::entities::messages::store::{MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
-use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::records::Records;
+use crate::entities::partition::slot::ActivationSlot;
 
 /// Number of messages whose handlers share one acquisition of the replica's lock. The limits on the log and on client
 /// sessions can be exceeded by this many.
@@ -39,18 +39,18 @@ type Handler = BoxFuture<'static, (Running, HandlerResult)>;
 
 /// Identifies a running handler, so that its result can be matched to it.
 pub(crate) struct Running {
-    pub(crate) place: ActivationPlace,
+    pub(crate) slot: ActivationSlot,
     pub(crate) lane: Lane,
 }
 
 pub(crate) struct Admitted {
-    pub(crate) place: ActivationPlace,
+    pub(crate) slot: ActivationSlot,
     pub(crate) trigger: Trigger,
 }
 
 /// A handler that has finished, but is not logged yet.
 pub(crate) struct Ended {
-    pub(crate) place: ActivationPlace,
+    pub(crate) slot: ActivationSlot,
     pub(crate) request: Option<EndedCall>,
     pub(crate) changes: Changes,
     pub(crate) record: Option<EntityRecord>,
@@ -59,7 +59,7 @@ pub(crate) struct Ended {
     pub(crate) entity: Option<Object>,
     pub(crate) has_failed: bool,
     /// Why the handler's changes were not logged, or why a reminder failed.
-    pub(crate) refusal: Option<CallError>,
+    pub(crate) rejection: Option<CallError>,
     /// False if the entity's next timer has to wait for the alarm. Otherwise a timer that always sets another timer
     /// would loop forever.
     pub(crate) allows_timers: bool,
@@ -90,8 +90,8 @@ impl HandlerBatch {
         !self.ended.is_empty()
     }
 
-    pub(crate) fn admit(&mut self, place: ActivationPlace, trigger: Trigger) {
-        self.admitted.push(Admitted { place, trigger });
+    pub(crate) fn admit(&mut self, slot: ActivationSlot, trigger: Trigger) {
+        self.admitted.push(Admitted { slot, trigger });
     }
 
     pub(crate) fn push_running(&mut self, lanes: &mut Lanes, lane: Lane, handler: Handler) {
@@ -103,11 +103,11 @@ impl HandlerBatch {
         &mut self,
         lanes: &mut Lanes,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<(ActivationPlace, HandlerResult)>> {
+    ) -> Poll<Option<(ActivationSlot, HandlerResult)>> {
         let ended = ready!(self.running.poll_next_unpin(cx));
-        Poll::Ready(ended.map(|(Running { place, lane }, result)| {
+        Poll::Ready(ended.map(|(Running { slot, lane }, result)| {
             lanes.leave(lane);
-            (place, result)
+            (slot, result)
         }))
     }
 
@@ -140,8 +140,8 @@ impl HandlerBatch {
         let admitted = std::mem::take(&mut self.admitted);
         // One lock covers the batch, so no handler may run until it is released.
         let mut log = partition.lock_log();
-        for Admitted { place, .. } in &admitted {
-            let running = &mut active[*place].running;
+        for Admitted { slot, .. } in &admitted {
+            let running = &mut active[*slot].running;
             if let Some(Cause::Call(delivery)) = running
                 && let Err(outcome) = log.begin(delivery)
                 && let Some(Cause::Call(delivery)) = running.take()
@@ -175,12 +175,12 @@ impl HandlerBatch {
             let logged = match ended.moves.take() {
                 None => log.finish(response, changes),
                 Some(moves) => {
-                    let Activation { id, running, .. } = &active[ended.place];
+                    let Activation { id, running, .. } = &active[ended.slot];
 
                     let entry =
                         MessageEntry { answer: response, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
-                    if let (Err(reason), Some(Cause::Letter(message))) = (&logged, running) {
+                    if let (Err(reason), Some(Cause::SentMessage(message))) = (&logged, running) {
                         // Without this delay, the message would start again immediately, and the log would reject it
                         // again.
                         messages.inboxes.handle_failed(
@@ -195,7 +195,7 @@ impl HandlerBatch {
                     logged
                 }
             };
-            ended.refusal = ended.refusal.take().or(logged.err());
+            ended.rejection = ended.rejection.take().or(logged.err());
         }
         all
     }
@@ -213,8 +213,8 @@ impl HandlerBatch {
     /// Abandons the calls that are not logged yet, so that the next worker in this epoch runs them again.
     pub(crate) fn abandon(&self, partition: &Partition, active: &Activations) {
         let mut log = partition.lock_log();
-        for place in active.places() {
-            if let Some(Cause::Call(delivery)) = &active[place].running {
+        for slot in active.slots() {
+            if let Some(Cause::Call(delivery)) = &active[slot].running {
                 log.abandon(delivery);
             }
         }

@@ -19,7 +19,7 @@ pub(crate) const WAITING_MAX: usize = 16_384;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Work {
     Call,
-    Letter,
+    SentMessage,
     Reminder,
     /// Timers and lifecycle hooks.
     Timer,

@@ -95,8 +95,8 @@ impl Mailboxes {
 
     fn handle_search(&mut self, partition: &Partition, active: &mut Activations, search: DeadlockSearch) {
         let DeadlockSearch { id, call, result } = search;
-        let Some(place) = active.find(&id) else { return };
-        let queue = &mut active[place].queue;
+        let Some(slot) = active.find(&id) else { return };
+        let queue = &mut active[slot].queue;
         let Ok(at) = queue.binary_search_by_key(&call, |queued| queued.number) else { return };
         match result {
             None => {

@@ -18,7 +18,7 @@ use tumen_core::entities::messages::MessageLocation;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
-use tumen_core::partitions::reject_reason::{invalid, refused};
+use tumen_core::partitions::reject_reason::{invalid, runtime_rejection};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::HandlerKind;
 use tumen_core::table::collections::ItemChanges;
@@ -80,7 +80,7 @@ pub(crate) struct Update {
     /// See [`EncodedState::items`].
     pub(crate) items: Vec<ItemChanges>,
     /// The messages that the handler has sent.
-    pub(crate) letters: Vec<(MessageLocation, Bytes)>,
+    pub(crate) sent_messages: Vec<(MessageLocation, Bytes)>,
     pub(crate) indexes: Option<Box<IndexChanges>>,
 }
 
@@ -214,7 +214,7 @@ async fn handle(
     let reply = entity.handle(trigger).await;
     let scope = entity.scope();
     let outcome = match &reply {
-        Err(_) if !scope.has_handler_begun => HandlerOutcome::Refused,
+        Err(_) if !scope.has_handler_begun => HandlerOutcome::Denied,
         Err(_) if scope.has_rejected => HandlerOutcome::Rejected,
         _ => HandlerOutcome::Handled,
     };
@@ -286,18 +286,18 @@ fn next_update(
     appended: Option<ItemChanges>,
 ) -> Result<Option<Update>, CallError> {
     let unchanged = |reason: &str| format!("{reason}; the entity is unchanged");
-    let Produced { letters: mut messages, events, awaits_result, origins, .. } =
+    let Produced { sent_messages: mut messages, events, awaits_result, origins, .. } =
         entity.scope().outgoing.produced.take().map(|it| *it).unwrap_or_default();
 
     if entity.scope().is_deleted {
         if !events.is_empty() {
-            return Err(refused(unchanged(
+            return Err(runtime_rejection(unchanged(
                 "a handler that deletes its entity can't emit events, because they would be deleted too; \
                  delete it in a later handler",
             )));
         }
         if awaits_result {
-            return Err(refused(unchanged(
+            return Err(runtime_rejection(unchanged(
                 "a handler that deletes its entity can't get the result of an effect; delete it in the method that `then` names",
             )));
         }
@@ -307,14 +307,14 @@ fn next_update(
         return Ok((stored.is_some() || !messages.is_empty()).then_some(Update {
             record,
             items: Vec::new(),
-            letters: messages,
+            sent_messages: messages,
             indexes: None,
         }));
     }
 
     let EncodedState { bytes, mut collections, mut items, .. } = entity
         .encode(stored)
-        .map_err(|reason| refused(unchanged(&format!("the state cannot be encoded: {reason}"))))?;
+        .map_err(|reason| runtime_rejection(unchanged(&format!("the state cannot be encoded: {reason}"))))?;
     // Every change logs the whole state, but only the changed items of a collection.
     if bytes.len() > STATE_LEN_MAX {
         let len = bytes.len();
@@ -346,5 +346,5 @@ fn next_update(
     let has_changed = !items.is_empty()
         || !messages.is_empty()
         || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
-    Ok(has_changed.then_some(Update { record, items, letters: messages, indexes: None }))
+    Ok(has_changed.then_some(Update { record, items, sent_messages: messages, indexes: None }))
 }

@@ -20,14 +20,14 @@ pub(crate) struct TimeSlices {
     last: Option<Work>,
     began_at: Instant,
     /// How many more microseconds sent messages have had than calls, while both were waiting.
-    letters_lead: i64,
+    messages_lead: i64,
     /// Microseconds that messages get before the next reminder or timer.
     timers_lead: i64,
 }
 
 impl TimeSlices {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { last: None, began_at: now, letters_lead: 0, timers_lead: 0 }
+        Self { last: None, began_at: now, messages_lead: 0, timers_lead: 0 }
     }
 
     pub(crate) const fn begin(&mut self, work: Work, now: Instant) {
@@ -38,15 +38,15 @@ impl TimeSlices {
     /// Charges the last handler's time once the entity is free. Time during which nothing else was waiting is not
     /// charged.
     #[inline]
-    pub(crate) fn settle(&mut self, now: Instant, has_call: bool, has_letter: bool) {
+    pub(crate) fn settle(&mut self, now: Instant, has_call: bool, has_sent_message: bool) {
         let last = self.last.take();
-        if !has_call && !has_letter {
+        if !has_call && !has_sent_message {
             self.timers_lead = 0;
         } else if let Some(work) = last {
             self.count(work, (now - self.began_at).as_micros() as i64);
         }
-        if !has_call || !has_letter {
-            self.letters_lead = 0;
+        if !has_call || !has_sent_message {
+            self.messages_lead = 0;
         }
     }
 
@@ -55,8 +55,10 @@ impl TimeSlices {
         self.timers_lead = (self.timers_lead - micros).max(0);
         match work {
             // Calls also run out of turn while sent messages are waiting for the log. Such calls don't accumulate debt.
-            Work::Call => self.letters_lead = (self.letters_lead.max(0) - micros).max(-MESSAGES_TURN_MICROS),
-            Work::Letter => self.letters_lead += micros,
+            Work::Call => {
+                self.messages_lead = (self.messages_lead.max(0) - micros).max(-MESSAGES_TURN_MICROS);
+            }
+            Work::SentMessage => self.messages_lead += micros,
             Work::Reminder | Work::Timer => self.timers_lead = micros,
         }
     }
@@ -66,6 +68,6 @@ impl TimeSlices {
     }
 
     pub(crate) const fn is_turn_of_calls(&self) -> bool {
-        self.letters_lead >= CALL_MICROS
+        self.messages_lead >= CALL_MICROS
     }
 }

@@ -28,7 +28,7 @@ use crate::entities::handlers::concurrency::Lane;
 use crate::entities::handlers::run::{HandlerRun, Instance};
 use crate::entities::kind::Trigger;
 use crate::entities::partition::oversight::Oversight;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::replies::malformed;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::Outgoing;
@@ -36,16 +36,16 @@ use crate::overload::gate::{Claim, Gate};
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or responds to the call directly.
-    pub(super) fn admit_call(&mut self, place: ActivationPlace, mut delivery: Delivery) {
+    pub(super) fn admit_call(&mut self, slot: ActivationSlot, mut delivery: Delivery) {
         let Some(envelope) = Envelope::decode(&delivery.body) else {
             return delivery.reply(Err(malformed()));
         };
         let message = envelope.message;
         let start = delivery.body.len() - envelope.body.len();
 
-        let entity = self.active[place].for_turn();
+        let entity = self.active[slot].for_turn();
         let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
-        let kind = self.active[place].kind.name;
+        let kind = self.active[slot].kind.name;
         let has_capacity = self.lanes.admits_call(kind, self.partition.supervised.actor_tracker().threads())
             && !self.would_prolong_stop(kind, message, &delivery);
         let capacity = if has_capacity { Ok(()) } else { Err(CallError::Overloaded) };
@@ -58,21 +58,21 @@ impl EntityHost {
         let mut body = delivery.take_body();
         body.advance(start);
 
-        let activation = &mut self.active[place];
+        let activation = &mut self.active[slot];
         self.last_method = Some(message);
         activation.method = message;
         activation.running = Some(Cause::Call(Box::new(delivery)));
-        self.batch.admit(place, Trigger::Message(message, body));
+        self.batch.admit(slot, Trigger::Message(message, body));
     }
 
     /// Runs and logs handlers until all remaining handlers are waiting for something.
     pub(super) fn run_batch(&mut self) {
         while self.batch.open(&self.partition.records) {
             let mut admitted = self.batch.take_admitted(&self.partition, &mut self.active);
-            for Admitted { place, trigger } in admitted.drain(..) {
-                match self.active[place].running.take() {
-                    Some(cause) => self.begin(place, cause, trigger),
-                    None => self.advance(place, true),
+            for Admitted { slot, trigger } in admitted.drain(..) {
+                match self.active[slot].running.take() {
+                    Some(cause) => self.begin(slot, cause, trigger),
+                    None => self.advance(slot, true),
                 }
             }
 
@@ -80,13 +80,13 @@ impl EntityHost {
             let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.messages);
             // Iterate by reference, because the items are large.
             for ended in &mut logged {
-                let place = ended.place;
+                let slot = ended.slot;
                 let allows_timers = ended.allows_timers;
-                let has_succeeded = !ended.has_failed && ended.refusal.is_none();
+                let has_succeeded = !ended.has_failed && ended.rejection.is_none();
                 self.handle_logged(ended);
                 // This needs the object, which `handle_logged` returns and the next handler takes again.
-                self.settle_tasks(place, has_succeeded);
-                self.advance(place, allows_timers);
+                self.settle_tasks(slot, has_succeeded);
+                self.advance(slot, allows_timers);
             }
 
             logged.clear();
@@ -95,26 +95,26 @@ impl EntityHost {
     }
 
     /// Begins a handler of a free entity.
-    pub(crate) fn begin(&mut self, place: ActivationPlace, cause: Cause, trigger: Trigger) {
-        let activation = &self.active[place];
+    pub(crate) fn begin(&mut self, slot: ActivationSlot, cause: Cause, trigger: Trigger) {
+        let activation = &self.active[slot];
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();
         let id = Arc::clone(&activation.id);
 
         // This comes before the object is taken, because that has the timers.
-        let gate = self.gate(place, &cause, &trigger);
-        let mut instance = self.take_instance(place, &cause);
-        let callers = self.record_cause(place, &cause, &mut instance);
+        let gate = self.gate(slot, &cause, &trigger);
+        let mut instance = self.take_instance(slot, &cause);
+        let callers = self.record_cause(slot, &cause, &mut instance);
         let arrived_at = if let Cause::Call(delivery) = &cause { delivery.arrived_at } else { None };
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
-        let is_message = matches!(cause, Cause::Letter(_) | Cause::Call(_));
-        let message = if let Cause::Letter(message) = &cause { Some(&message.bytes[..]) } else { None };
+        let is_message = matches!(cause, Cause::SentMessage(_) | Cause::Call(_));
+        let message = if let Cause::SentMessage(message) = &cause { Some(&message.bytes[..]) } else { None };
         instance.scope().outgoing.begin(message, || origin_of(&cause, &id, stored.as_ref()));
 
         let lane = Lane { kind: kind.name, work: cause.work() };
-        let activation = &mut self.active[place];
+        let activation = &mut self.active[slot];
         activation.time_slices.begin(lane.work, self.partition.now.instant);
         // This comes before the first poll, because `handle_ended` reads the cause.
         activation.running = Some(cause);
@@ -124,20 +124,20 @@ impl EntityHost {
         let oversight =
             Oversight { supervised: self.partition.supervised.clone(), kind, id, arrived_at, gate, noting };
         let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
-            .run(Running { place, lane }, oversight, callers, caller)
+            .run(Running { slot, lane }, oversight, callers, caller)
             .boxed();
 
         // Most handlers never wait, and so never enter the set of running ones.
         match handler.poll_unpin(&mut self.alarm.context()) {
-            Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
+            Poll::Ready((_, result)) => self.handle_ended(slot, result, is_message),
             Poll::Pending => self.batch.push_running(&mut self.lanes, lane, handler),
         }
     }
 
     /// Returns a gate if the handler needs a permit, or may be shed while the threads are saturated.
     #[inline]
-    fn gate(&self, place: ActivationPlace, cause: &Cause, trigger: &Trigger) -> Option<Box<Gate>> {
-        let activation = &self.active[place];
+    fn gate(&self, slot: ActivationSlot, cause: &Cause, trigger: &Trigger) -> Option<Box<Gate>> {
+        let activation = &self.active[slot];
         let Trigger::Message(method, _) = trigger else { return self.gate_of_timer(activation, trigger) };
 
         let entity = activation.for_turn();
@@ -166,8 +166,8 @@ impl EntityHost {
 
     /// Takes the object of an entity, or collects what is needed to load it.
     #[inline]
-    fn take_instance(&mut self, place: ActivationPlace, cause: &Cause) -> Instance {
-        let activation = &mut self.active[place];
+    fn take_instance(&mut self, slot: ActivationSlot, cause: &Cause) -> Instance {
+        let activation = &mut self.active[slot];
         // This comes before the object is taken, because a rollback restores the object's timers from it.
         activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
 
@@ -195,8 +195,8 @@ impl EntityHost {
 
     /// Counts the cause of a handler, and records it in the entity. Returns the call chain of the handler.
     #[inline]
-    fn record_cause(&mut self, place: ActivationPlace, cause: &Cause, instance: &mut Instance) -> CallChain {
-        let activation = &mut self.active[place];
+    fn record_cause(&mut self, slot: ActivationSlot, cause: &Cause, instance: &mut Instance) -> CallChain {
+        let activation = &mut self.active[slot];
         let mut callers = CallChain::EMPTY;
         match cause {
             Cause::Call(delivery) => {
@@ -204,7 +204,7 @@ impl EntityHost {
                 callers = delivery.callers.clone();
                 activation.used_at = self.partition.now.instant;
             }
-            Cause::Letter(message) => {
+            Cause::SentMessage(message) => {
                 if let Some(trace) =
                     DurableMessage::decode(&message.bytes).and_then(|message| message.trace_context())
                 {
@@ -230,7 +230,7 @@ impl EntityHost {
     /// Frees the entity. Its object stays only if it equals the stored entity.
     fn handle_logged(&mut self, ended: &mut Ended) {
         let entity = ended.entity.take();
-        let activation = &mut self.active[ended.place];
+        let activation = &mut self.active[ended.slot];
         let cause = activation.running.take();
         if !activation.awaited_by.is_empty() {
             activation.awaited_by.clear();
@@ -243,7 +243,7 @@ impl EntityHost {
             activation.stop = None;
         }
 
-        match ended.refusal.take() {
+        match ended.rejection.take() {
             None if ended.has_failed => activation.entity = activation.timers.roll_back(entity),
             None => {
                 activation.timers.commit();
@@ -274,7 +274,7 @@ impl EntityHost {
 /// Identifies the stored work, a sent message or a reminder, for which a handler runs.
 fn origin_of(cause: &Cause, id: &str, stored: Option<&EntityRecord>) -> Option<Origin> {
     match cause {
-        Cause::Letter(message) => {
+        Cause::SentMessage(message) => {
             Some(Origin::of_durable_message(id, DurableMessage::decode(&message.bytes)?.id?))
         }
         Cause::Reminder => {

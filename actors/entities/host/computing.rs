@@ -42,12 +42,12 @@ impl EntityHost {
             return delivery.reply(Err(rejection));
         }
 
-        let place = delivery.turn.take();
+        let slot = delivery.turn.take();
         let begun_at = Instant::now();
         self.handle_call(delivery);
         self.run_batch();
         self.read_clocks();
-        drop(place);
+        drop(slot);
 
         // Shorter handlers count as free, because for them batching is worth more than measuring.
         let took = self.partition.now.instant - begun_at;

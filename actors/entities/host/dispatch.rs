@@ -16,7 +16,7 @@ use crate::entities::handlers::batch::BATCH_LEN;
 use crate::entities::handlers::concurrency::Work;
 use crate::entities::kind::Trigger;
 use crate::entities::partition::SLEEP_MAX;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::replies::malformed;
 use crate::table::{Lookup, TableError, from_caches};
 
@@ -28,7 +28,7 @@ const ACTIVE_MAX: usize = 4 * ACTIVE_KEPT;
 impl EntityHost {
     pub(super) fn handle_call(&mut self, mut delivery: Delivery) {
         let envelope = Envelope::decode(&delivery.body).ok_or_else(malformed);
-        let place = envelope.and_then(|Envelope { id, kind, key, message, .. }| {
+        let slot = envelope.and_then(|Envelope { id, kind, key, message, .. }| {
             if let Some(note) = &mut delivery.key_note {
                 note.exclude_other_way(kind, key);
             }
@@ -36,12 +36,12 @@ impl EntityHost {
             delivery.callers.check(id)?;
             Ok((self.activate(id, kind)?, message))
         });
-        let (place, method) = match place {
+        let (slot, method) = match slot {
             Ok(found) => found,
             Err(err) => return self.partition.reject(delivery, err),
         };
 
-        let activation = &mut self.active[place];
+        let activation = &mut self.active[slot];
         if delivery.callers.holders() > 0 {
             activation.backlog.get_or_init(Arc::default);
         }
@@ -58,9 +58,9 @@ impl EntityHost {
             return self.mailboxes.push(&self.partition, activation, delivery);
         }
 
-        self.admit_call(place, delivery);
+        self.admit_call(slot, delivery);
         // If the call was rejected, nothing else would remove the activation or schedule its next check.
-        self.advance(place, true);
+        self.advance(slot, true);
     }
 
     /// Prefetches the next entities into the CPU cache. Otherwise each handler would wait for its own cache misses in
@@ -72,9 +72,9 @@ impl EntityHost {
     }
 
     /// Finds or creates the activation of an entity.
-    pub(crate) fn activate(&mut self, id: &str, kind: &str) -> Result<ActivationPlace, CallError> {
-        if let Some(place) = self.active.find(id) {
-            return Ok(place);
+    pub(crate) fn activate(&mut self, id: &str, kind: &str) -> Result<ActivationSlot, CallError> {
+        if let Some(slot) = self.active.find(id) {
+            return Ok(slot);
         }
         if self.active.len() >= ACTIVE_MAX {
             return Err(CallError::Overloaded);
@@ -92,16 +92,13 @@ impl EntityHost {
         };
 
         let Some(stored) = found else {
-            let place = self.active.insert(id, kind, per_node, None, self.partition.now.instant);
+            let slot = self.active.insert(id, kind, per_node, None, self.partition.now.instant);
             // The entity counts as busy, so that its calls queue in order and nothing changes the record that is being read.
-            self.active[place].running = Some(Cause::Loading);
-            self.reads.load(place, Arc::clone(&self.active[place].id));
-            return Ok(place);
+            self.active[slot].running = Some(Cause::Loading);
+            self.reads.load(slot, Arc::clone(&self.active[slot].id));
+            return Ok(slot);
         };
 
-        if stored.is_none() {
-            self.partition.check_first_entity()?;
-        }
         Ok(self.active.insert(id, kind, per_node, stored, self.partition.now.instant))
     }
 
@@ -109,29 +106,29 @@ impl EntityHost {
     /// is still current.
     pub(super) fn handle_loaded(
         &mut self,
-        place: ActivationPlace,
+        slot: ActivationSlot,
         stored: Result<Option<EntityRecord>, TableError>,
     ) {
-        self.active[place].running = None;
+        self.active[slot].running = None;
         match stored {
             Ok(stored) => {
-                self.active[place].set_stored(stored);
-                self.advance(place, true);
+                self.active[slot].set_stored(stored);
+                self.advance(slot, true);
             }
             Err(error) => {
                 // Pause the schedule, because a due reminder would start the next load immediately. Calls cause no
                 // pause, or else clients could starve the timers.
-                if self.active[place].queue.is_empty() {
+                if self.active[slot].queue.is_empty() {
                     self.schedule.pause(self.partition.now.instant);
                 }
 
-                while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
+                while let Some(delivery) = self.mailboxes.pop(&mut self.active[slot]) {
                     delivery.reply(Err(error.clone().into()));
                 }
 
                 // The entity was taken off the list of ready entities. When this delay is over, its sent message can
                 // start again.
-                let id = &self.active[place].id;
+                let id = &self.active[slot].id;
                 if let Some(message) = self.messages.next_of(id) {
                     let now = self.partition.now.messages;
                     self.messages.inboxes.handle_failed(
@@ -143,26 +140,30 @@ impl EntityHost {
                         |_| None,
                     );
                 }
-                self.remove(place);
+                self.remove(slot);
             }
         }
     }
 
     /// Starts or admits an entity's next handler, if the entity is free. Due reminders and timers, sent messages and
     /// queued calls take turns, so that none can block the others.
-    pub(crate) fn advance(&mut self, place: ActivationPlace, allows_timers: bool) {
-        if self.active[place].running.is_some() && !self.expire_hold(place) {
+    pub(crate) fn advance(&mut self, slot: ActivationSlot, allows_timers: bool) {
+        if self.active[slot].running.is_some() && !self.expire_hold(slot) {
             return;
         }
 
-        let activation = &mut self.active[place];
+        let activation = &mut self.active[slot];
         let kind = activation.kind.name;
-        let has_letter = self.messages.is_active()
+        let has_sent_message = self.messages.is_active()
             && self.messages.inboxes.next_of(&activation.id).is_some()
-            && !self.lanes.park_if_full(kind, Work::Letter, &activation.id);
-        activation.time_slices.settle(self.partition.now.instant, !activation.queue.is_empty(), has_letter);
+            && !self.lanes.park_if_full(kind, Work::SentMessage, &activation.id);
+        activation.time_slices.settle(
+            self.partition.now.instant,
+            !activation.queue.is_empty(),
+            has_sent_message,
+        );
 
-        let activation = &self.active[place];
+        let activation = &self.active[slot];
         let is_turn_of_calls = activation.time_slices.is_turn_of_calls();
         if allows_timers && activation.time_slices.is_turn_of_timers() {
             let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
@@ -182,31 +183,31 @@ impl EntityHost {
             if let Some((cause, trigger)) = due
                 && self.may_begin_timers()
             {
-                return self.begin(place, cause, trigger);
+                return self.begin(slot, cause, trigger);
             }
         }
 
-        if self.active[place].tasks.is_some() && self.serve_tasks(place) {
+        if self.active[slot].tasks.is_some() && self.serve_tasks(slot) {
             return;
         }
-        if has_letter && !is_turn_of_calls && self.begin_durable_message(place) {
+        if has_sent_message && !is_turn_of_calls && self.begin_durable_message(slot) {
             return;
         }
-        while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
+        while let Some(delivery) = self.mailboxes.pop(&mut self.active[slot]) {
             if delivery.message == RESTORE_ONE {
                 self.restore_entity(delivery);
             } else {
-                self.admit_call(place, delivery);
+                self.admit_call(slot, delivery);
             }
-            if self.active[place].running.is_some() && !self.expire_hold(place) {
+            if self.active[slot].running.is_some() && !self.expire_hold(slot) {
                 return;
             }
         }
-        if has_letter && is_turn_of_calls && self.begin_durable_message(place) {
+        if has_sent_message && is_turn_of_calls && self.begin_durable_message(slot) {
             return;
         }
 
-        let activation = &self.active[place];
+        let activation = &self.active[slot];
         let now = self.partition.now.instant;
         let mut timer = activation.next_timer();
         if activation.tasks.is_some() {
@@ -214,7 +215,7 @@ impl EntityHost {
         }
         let idle_in = activation.idle_in(now);
         if activation.entity.is_none() && timer.is_none() {
-            return self.remove(place);
+            return self.remove(slot);
         }
 
         let is_due = timer.map_or_else(|| self.has_too_many_active() || idle_in.is_zero(), |due| due <= now);
@@ -224,34 +225,34 @@ impl EntityHost {
             return;
         }
         if is_due && timer.is_none() && self.may_begin_work() {
-            return self.deactivate(place);
+            return self.deactivate(slot);
         }
 
         let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
         // Only move the check earlier. A premature check just schedules the next one, so most messages don't have to
         // touch the schedule.
         if activation.check_at.is_none_or(|at| due < at) {
-            self.schedule.set_check(&mut self.active, place, Some(due));
+            self.schedule.set_check(&mut self.active, slot, Some(due));
         }
     }
 
     /// Resumes the parked entities whose lanes have capacity again.
     pub(super) fn release_parked(&mut self) {
         self.lanes.release(|work, id| {
-            if work == Work::Letter {
+            if work == Work::SentMessage {
                 self.messages.inboxes.defer(id);
-            } else if let Some(place) = self.active.find(id) {
-                self.schedule.set_check(&mut self.active, place, Some(self.partition.now.instant));
+            } else if let Some(slot) = self.active.find(id) {
+                self.schedule.set_check(&mut self.active, slot, Some(self.partition.now.instant));
             }
             // If this entity no longer needs the capacity, the next event gives it to another entity.
             self.alarm.wake();
         });
     }
 
-    pub(crate) fn remove(&mut self, place: ActivationPlace) {
+    pub(crate) fn remove(&mut self, slot: ActivationSlot) {
         // Remove the check first. Another entity may reuse this slot, and a check for an empty slot would panic.
-        self.schedule.set_check(&mut self.active, place, None);
-        self.active.remove(place);
+        self.schedule.set_check(&mut self.active, slot, None);
+        self.active.remove(slot);
     }
 
     fn has_too_many_active(&self) -> bool {

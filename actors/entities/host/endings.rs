@@ -21,35 +21,30 @@ use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
 use crate::entities::messages::store::InboxMessage;
 use crate::entities::partition::oversight::HandlerOutcome;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::projections::writes::Additions;
 use crate::supervision::{WorkOutcome, WorkRun, text_of};
 
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
-    pub(crate) fn handle_ended(
-        &mut self,
-        place: ActivationPlace,
-        result: HandlerResult,
-        allows_timers: bool,
-    ) {
+    pub(crate) fn handle_ended(&mut self, slot: ActivationSlot, result: HandlerResult, allows_timers: bool) {
         let HandlerResult { mut reply, update, entity, mut outcome, outside } = result;
-        if let Some(Cause::Call(delivery)) = &mut self.active[place].running {
+        if let Some(Cause::Call(delivery)) = &mut self.active[slot].running {
             delivery.outside = outside;
         }
         if outcome == HandlerOutcome::Abandoned {
-            return self.handle_abandoned(place, reply, entity);
+            return self.handle_abandoned(slot, reply, entity);
         }
 
         let mut ended = Ended {
-            place,
+            slot,
             request: None,
             changes: Changes::default(),
             record: None,
             moves: None,
             entity,
             has_failed: reply.is_err(),
-            refusal: None,
+            rejection: None,
             allows_timers,
         };
         // `NotReady` is not a failure: a stopping entity has rejected a stream, and the caller retries.
@@ -57,8 +52,8 @@ impl EntityHost {
             self.record_failure(&ended);
         }
 
-        let message = match &self.active[place].running {
-            Some(Cause::Letter(message)) => Some((**message).clone()),
+        let message = match &self.active[slot].running {
+            Some(Cause::SentMessage(message)) => Some((**message).clone()),
             _ => None,
         };
         // A sent message is removed from the inbox in the same entry as its handler's changes. Otherwise a failover
@@ -68,15 +63,15 @@ impl EntityHost {
         if let Some(update) = update {
             if let Err(err) = self.write_update(&mut ended, update, taken) {
                 reply = Err(err.clone());
-                outcome = HandlerOutcome::Refused;
-                ended.refusal = Some(err);
+                outcome = HandlerOutcome::Denied;
+                ended.rejection = Some(err);
             }
         } else {
             ended.moves = plan_moves(taken, Vec::new());
         }
 
-        if !matches!(self.active[place].running, Some(Cause::Call(_))) {
-            self.record_work(place, &reply, outcome);
+        if !matches!(self.active[slot].running, Some(Cause::Call(_))) {
+            self.record_work(slot, &reply, outcome);
         }
         match &message {
             Some(message) => self.conclude_message(&mut ended, message, &reply, outcome),
@@ -88,7 +83,7 @@ impl EntityHost {
     /// Counts a failed handler. If there is no entity object afterwards, checks whether the cause is an unreadable
     /// record.
     fn record_failure(&self, ended: &Ended) {
-        let activation = &self.active[ended.place];
+        let activation = &self.active[ended.slot];
         activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
         if ended.entity.is_none() {
             self.partition.records.check_readable(activation.stored.as_ref());
@@ -96,8 +91,8 @@ impl EntityHost {
     }
 
     /// Counts the outcome of a handler that no caller waits for.
-    fn record_work(&self, place: ActivationPlace, reply: &Reply, ending: HandlerOutcome) {
-        let activation = &self.active[place];
+    fn record_work(&self, slot: ActivationSlot, reply: &Reply, ending: HandlerOutcome) {
+        let activation = &self.active[slot];
         let outcome = match reply {
             Ok(_) => WorkOutcome::Succeeded,
             Err(err)
@@ -116,7 +111,7 @@ impl EntityHost {
         // The handler isn't logged yet, so the stored record and the checkpoint still contain the reminder or timer
         // that fired.
         match &activation.running {
-            Some(Cause::Letter(message)) => {
+            Some(Cause::SentMessage(message)) => {
                 record(Work::Message, DurableMessage::decode(&message.bytes).map(|it| it.name));
             }
             Some(Cause::Reminder) => {
@@ -142,8 +137,8 @@ impl EntityHost {
         update: Update,
         taken: Option<&InboxMessage>,
     ) -> Result<(), CallError> {
-        let Update { record, mut items, letters: messages, mut indexes } = update;
-        let activation = &self.active[ended.place];
+        let Update { record, mut items, sent_messages: messages, mut indexes } = update;
+        let activation = &self.active[ended.slot];
 
         let mut moves = plan_moves(taken, messages);
         if self.projections.exist() {
@@ -201,29 +196,29 @@ impl EntityHost {
         outcome: HandlerOutcome,
     ) {
         if let Err(err) = reply {
-            let verdict = Verdict::of(err, outcome, self.active[ended.place].kind.retry_messages_for);
+            let verdict = Verdict::of(err, outcome, self.active[ended.slot].kind.retry_messages_for);
             ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
         }
 
         let is_rejected = outcome == HandlerOutcome::Rejected;
         if ended.moves.is_some() && (reply.is_ok() || is_rejected) {
-            self.count_delivered(ended.place, is_rejected);
+            self.count_delivered(ended.slot, is_rejected);
         }
     }
 
     /// Adds the reply of a call to its entry. Reminders, timers and hooks have no caller, so only their errors matter.
     #[inline]
     fn conclude_call_or_timer(&mut self, ended: &mut Ended, reply: Reply, outcome: HandlerOutcome) {
-        let activation = &mut self.active[ended.place];
+        let activation = &mut self.active[ended.slot];
         let call = activation.running.take_if(|cause| matches!(cause, Cause::Call(_)));
 
         if let Some(Cause::Call(mut delivery)) = call {
             let took = self.partition.now.instant - activation.used_at;
             let entity = activation.for_turn();
             let turn = Turn::new(&self.partition.supervised, activation.method).of_entity(&entity);
-            delivery.is_refused = matches!(outcome, HandlerOutcome::Refused | HandlerOutcome::Blocked);
-            if outcome == HandlerOutcome::Refused && matches!(reply, Err(CallError::Overloaded)) {
-                turn.handle_refused_at_gate(&mut delivery);
+            delivery.is_rejected = matches!(outcome, HandlerOutcome::Denied | HandlerOutcome::Blocked);
+            if outcome == HandlerOutcome::Denied && matches!(reply, Err(CallError::Overloaded)) {
+                turn.handle_rejected_at_gate(&mut delivery);
             }
             turn.measure(&mut delivery, took);
 
@@ -241,7 +236,7 @@ impl EntityHost {
         let Err(err) = reply else { return };
         if matches!(activation.running, Some(Cause::Reminder)) {
             // `handle_logged` postpones the reminder.
-            ended.refusal = Some(err);
+            ended.rejection = Some(err);
         } else {
             tracing::warn!(entity = ?activation.id, error = %err, "timer or hook of an entity failed");
         }
@@ -249,12 +244,12 @@ impl EntityHost {
 
     /// Frees an entity without logging anything, so that the next primary runs the call, sent message or reminder
     /// again. `entity` is `Some` only if the handler never started.
-    fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply, entity: Option<Object>) {
+    fn handle_abandoned(&mut self, slot: ActivationSlot, reply: Reply, entity: Option<Object>) {
         // Pause the schedule, because a reminder would still be due and would be abandoned again immediately.
         self.schedule.pause(self.partition.now.instant);
-        self.active[place].timers.abandon();
+        self.active[slot].timers.abandon();
 
-        if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
+        if let Some(Cause::Call(delivery)) = self.active[slot].running.replace(Cause::Logging) {
             // Otherwise the client session would consider the request still running, and a retry in this epoch would
             // never start.
             self.partition.lock_log().abandon(&delivery);
@@ -262,14 +257,14 @@ impl EntityHost {
         }
 
         self.batch.push_ended(Ended {
-            place,
+            slot,
             request: None,
             changes: Changes::default(),
             record: None,
             moves: None,
             entity,
             has_failed: true,
-            refusal: None,
+            rejection: None,
             allows_timers: false,
         });
     }

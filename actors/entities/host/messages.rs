@@ -22,7 +22,7 @@ use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
 use crate::entities::messages::store::InboxMessage;
 use crate::entities::partition::oversight::HandlerOutcome;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::partition::suspects::HELD_CHECK_EVERY;
 
 /// After this time, no further sent message starts in the same event. CPU-bound handlers would otherwise keep calls
@@ -43,8 +43,7 @@ impl EntityHost {
         }
 
         // Accept all messages before starting any, so that their handlers share this event's flush.
-        let is_held = self.cuts.is_holding(self.partition.now.instant);
-        self.letters_left += self.inbox_writer.accept(&self.partition, &mut self.messages, is_held);
+        self.messages_left += self.inbox_writer.accept(&self.partition, &mut self.messages);
         self.outbox_sender.take_receipts(&self.partition, &mut self.messages, &self.alarm);
         self.outbox_sender.delete_confirmed(&self.partition, &mut self.messages);
 
@@ -55,7 +54,7 @@ impl EntityHost {
             self.release_delayed(now);
         }
         self.begin_ready_messages();
-        self.letters_left = MESSAGES_PER_EVENT;
+        self.messages_left = MESSAGES_PER_EVENT;
 
         // An effect that started during a stop would be aborted.
         let may_begin = self.phase == Phase::Serving && self.may_begin_messages();
@@ -80,9 +79,7 @@ impl EntityHost {
         let is_waiting_for_log = self.may_begin_work() && !self.messages.is_ready();
         let outbox_sender =
             self.outbox_sender.send(&self.partition, &mut self.messages, &mut self.alarm, is_waiting_for_log);
-        self.alarm.set(
-            [outbox_sender, self.watches.expire(now), self.cuts.expire(now)].into_iter().flatten().min(),
-        );
+        self.alarm.set([outbox_sender, self.watches.expire(now)].into_iter().flatten().min());
         if is_waiting_for_log {
             return None;
         }
@@ -107,12 +104,12 @@ impl EntityHost {
     }
 
     /// Starts the handler for a free entity's next sent message, if there is one that may start.
-    pub(super) fn begin_durable_message(&mut self, place: ActivationPlace) -> bool {
-        let activation = &self.active[place];
+    pub(super) fn begin_durable_message(&mut self, slot: ActivationSlot) -> bool {
+        let activation = &self.active[slot];
         let Some(InboxMessage { number, bytes }) = self.messages.next_of(&activation.id) else {
             return false;
         };
-        if self.letters_left == 0 || activation.stop.is_some() || !self.may_begin_messages() {
+        if self.messages_left == 0 || activation.stop.is_some() || !self.may_begin_messages() {
             self.messages.inboxes.defer(&activation.id);
             return false;
         }
@@ -125,10 +122,10 @@ impl EntityHost {
             true => Trigger::Returned(bytes.clone()),
             false => Trigger::Message(message.message, bytes.slice_ref(message.body)),
         };
-        self.letters_left -= 1;
-        self.begin(place, Cause::Letter(Box::new(InboxMessage { number, bytes })), trigger);
+        self.messages_left -= 1;
+        self.begin(slot, Cause::SentMessage(Box::new(InboxMessage { number, bytes })), trigger);
         if self.partition.now.instant.elapsed() > MESSAGES_BEGIN_FOR {
-            self.letters_left = 0;
+            self.messages_left = 0;
         }
         true
     }
@@ -137,8 +134,8 @@ impl EntityHost {
     pub(super) fn begin_ready_messages(&mut self) {
         self.messages.inboxes.handle_time(self.partition.now.messages);
         // The loop needs a bound, because a deferred entity is ready again immediately.
-        for nth in 1..=self.letters_left {
-            if self.letters_left == 0 || !self.may_begin_messages() {
+        for nth in 1..=self.messages_left {
+            if self.messages_left == 0 || !self.may_begin_messages() {
                 break;
             }
             if nth % BATCH_LEN == 1 {
@@ -150,14 +147,14 @@ impl EntityHost {
             let (kind, _) = split_id(&id).unwrap_or_default();
             // This comes before the activation, which may read a file.
             let known = self.partition.records.kinds().get(kind);
-            if known.is_ok_and(|kind| self.lanes.park_if_full(kind.name, Work::Letter, &id)) {
+            if known.is_ok_and(|kind| self.lanes.park_if_full(kind.name, Work::SentMessage, &id)) {
                 continue;
             }
 
             match self.activate(&id, kind) {
-                Ok(place) => self.advance(place, true),
+                Ok(slot) => self.advance(slot, true),
                 Err(err) => {
-                    let verdict = Verdict::of(&err, HandlerOutcome::Refused, Duration::ZERO);
+                    let verdict = Verdict::of(&err, HandlerOutcome::Denied, Duration::ZERO);
                     let moves = retries::judge(&self.partition, &mut self.messages, &message, verdict);
                     if moves.is_some_and(|moves| self.messages.log_moves(&self.partition, moves, &id).is_ok())
                     {
@@ -175,8 +172,8 @@ impl EntityHost {
     }
 
     /// Counts a sent message that its handler has consumed or rejected.
-    pub(super) fn count_delivered(&self, place: ActivationPlace, is_rejected: bool) {
-        let counters = &self.active[place].kind.counters;
+    pub(super) fn count_delivered(&self, slot: ActivationSlot, is_rejected: bool) {
+        let counters = &self.active[slot].kind.counters;
         counters.delivered.fetch_add(1, Ordering::Relaxed);
         if is_rejected {
             counters.rejected.fetch_add(1, Ordering::Relaxed);

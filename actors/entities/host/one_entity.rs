@@ -21,7 +21,7 @@ use crate::codec;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::index_functions;
 use crate::entities::messages::store::MessageEntry;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::replication::NewKeys;
 
@@ -44,7 +44,7 @@ impl EntityHost {
         let kinds = self.partition.records.kinds().clone();
         self.reads.prefetch_with(delivery, async move {
             let read = table.run(move |table| {
-                drop(search::letters(table, &backup.entity, &step));
+                drop(search::sent_messages(table, &backup.entity, &step));
                 drop(table.entity(&backup.entity));
                 replaced_records(table, if let Step::Replace { parts, .. } = &step { parts } else { &[] })
             });
@@ -68,9 +68,9 @@ impl EntityHost {
         }
 
         match self.activate(&entity, split_id(&entity).unwrap_or_default().0) {
-            Ok(place) => {
-                self.mailboxes.push_unlimited(&mut self.active[place], delivery);
-                self.advance(place, true);
+            Ok(slot) => {
+                self.mailboxes.push_unlimited(&mut self.active[slot], delivery);
+                self.advance(slot, true);
             }
             Err(err) => delivery.reply(Err(err)),
         }
@@ -113,11 +113,11 @@ impl EntityHost {
     /// to `dropped`.
     fn take_step(&mut self, body: &[u8], dropped: &mut Vec<Stored>) -> Result<Option<Listing>, CallError> {
         let EntityRestore { backup, step } = codec::decode_body(body).map_err(|_| malformed())?;
-        let place = self.active.find(&backup.entity);
+        let slot = self.active.find(&backup.entity);
         if let Step::Release(token) = step {
-            if let Some(place) = place.filter(|_| self.is_held(&backup.entity, token)) {
-                self.active[place].running = None;
-                self.advance(place, true);
+            if let Some(slot) = slot.filter(|_| self.is_held(&backup.entity, token)) {
+                self.active[slot].running = None;
+                self.advance(slot, true);
             }
             return Ok(None);
         }
@@ -127,9 +127,9 @@ impl EntityHost {
         match step {
             Step::Search | Step::Release(_) => {}
             Step::Hold { token, within } => {
-                if let Some(place) = place {
+                if let Some(slot) = slot {
                     let until = self.partition.now.instant + within;
-                    self.active[place].running = Some(Cause::Held { token, until });
+                    self.active[slot].running = Some(Cause::Held { token, until });
                 }
             }
             Step::Replace { hold: Some(token), .. } if !self.is_held(&backup.entity, token) => {
@@ -137,10 +137,10 @@ impl EntityHost {
             }
             Step::Replace { parts, keys, .. } => {
                 // Only a free entity can be replaced.
-                let hold = place.and_then(|place| self.active[place].running.take());
+                let hold = slot.and_then(|slot| self.active[slot].running.take());
                 let replaced = self.replace_entity(&backup, &parts, keys, &found);
-                if let Some(place) = place {
-                    self.active[place].running = hold;
+                if let Some(slot) = slot {
+                    self.active[slot].running = hold;
                 }
                 replaced?;
             }
@@ -167,13 +167,13 @@ impl EntityHost {
     /// Frees a busy entity if it is only paused for a restore, and that pause has expired. Returns whether the entity
     /// is free.
     #[inline]
-    pub(super) fn expire_hold(&mut self, place: ActivationPlace) -> bool {
-        let Some(Cause::Held { until, .. }) = self.active[place].running else { return false };
-        if self.partition.now.instant < until && self.active[place].stop.is_none() {
-            self.schedule.set_check(&mut self.active, place, Some(until));
+    pub(super) fn expire_hold(&mut self, slot: ActivationSlot) -> bool {
+        let Some(Cause::Held { until, .. }) = self.active[slot].running else { return false };
+        if self.partition.now.instant < until && self.active[slot].stop.is_none() {
+            self.schedule.set_check(&mut self.active, slot, Some(until));
             return false;
         }
-        self.active[place].running = None;
+        self.active[slot].running = None;
         true
     }
 
@@ -221,7 +221,7 @@ impl EntityHost {
         let table = self.partition.records.table();
         let index = self.partition.slot.fence().partition.index;
         let mut all = Vec::new();
-        for (location, number, bytes) in search::letters(table, &backup.entity, step)? {
+        for (location, number, bytes) in search::sent_messages(table, &backup.entity, step)? {
             let Some(message) = DurableMessage::decode(&bytes) else { continue };
             let Some(mut found) = Found::of(&backup.entity, location, number, &message) else { continue };
             found.partition = Some(index);
@@ -234,7 +234,7 @@ impl EntityHost {
             }
 
             let running = self.active.get(message.to).and_then(|receiver| receiver.running.as_ref());
-            let is_taken = matches!(running, Some(Cause::Letter(taken)) if taken.number == number);
+            let is_taken = matches!(running, Some(Cause::SentMessage(taken)) if taken.number == number);
             found.fate = backup.judge(&found, is_taken);
             all.push((found, bytes));
         }
@@ -256,7 +256,7 @@ impl EntityHost {
         found.extend(others);
         let mut len = 0;
         found.retain(|it| {
-            len += LISTED_OVERHEAD + it.letter.len() + it.sender.len() + it.receiver.len();
+            len += LISTED_OVERHEAD + it.sent_message.len() + it.sender.len() + it.receiver.len();
             len <= LISTED_LEN_MAX
         });
 

@@ -69,32 +69,32 @@ fn plan(
     order: MessageCommand,
 ) -> Result<Option<(Moves, String)>, CallError> {
     let dead = dead_letter(partition.records.table(), number)?;
-    if let Some(letter) = dead.as_deref().and_then(DurableMessage::decode) {
+    if let Some(sent_message) = dead.as_deref().and_then(DurableMessage::decode) {
         let mut moves = Moves { removed: [(MessageLocation::Dead, number)].into(), ..Moves::default() };
         match order {
             // The projection's position has moved on, so the read model would ignore the skipped change. Start over
             // instead.
-            MessageCommand::Retry if is_projection(letter.name) => {
-                Follower::find(partition, messages, letter.name, letter.from)
+            MessageCommand::Retry if is_projection(sent_message.name) => {
+                Follower::find(partition, messages, sent_message.name, sent_message.from)
                     .start_over(Vec::new(), &mut moves);
             }
             MessageCommand::Retry => {
-                let retried = DurableMessage { cause: "", since: partition.unix(), ..letter };
+                let retried = DurableMessage { cause: "", since: partition.unix(), ..sent_message };
                 moves.put(MessageLocation::Inbox, number, retried.encode());
             }
             MessageCommand::Discard => {}
             MessageCommand::Skip => return Ok(None),
         }
-        suspects.forget_crashes_of(&letter);
-        return Ok(Some((moves, letter.to.to_owned())));
+        suspects.forget_crashes_of(&sent_message);
+        return Ok(Some((moves, sent_message.to.to_owned())));
     }
 
     let effect = messages.shared.effects().get(number).cloned();
-    let letter = match &effect {
+    let sent_message = match &effect {
         Some(effect) if effect.is_failing() => {
-            Some(DurableMessage { cause: &effect.progress.error, ..effect.letter() })
+            Some(DurableMessage { cause: &effect.progress.error, ..effect.sent_message() })
         }
-        Some(effect) => Some(DurableMessage { cause: "an operator has skipped it", ..effect.letter() }),
+        Some(effect) => Some(DurableMessage { cause: "an operator has skipped it", ..effect.sent_message() }),
         None => {
             let failing = messages.inboxes.failing().find(|((failing, _), _)| *failing == number);
             failing.and_then(|((_, bytes), failure)| {
@@ -102,18 +102,18 @@ fn plan(
             })
         }
     };
-    let Some(letter) = letter else { return Ok(None) };
+    let Some(sent_message) = sent_message else { return Ok(None) };
     let is_taken = effect.as_ref().is_some_and(|it| it.is_running() || it.is_claimed());
 
     let rejected = |reason: &str| Err(CallError::Rejected(reason.into()));
-    let projection = effect.as_ref().filter(|_| is_projection(letter.name));
+    let projection = effect.as_ref().filter(|_| is_projection(sent_message.name));
     let moves = match order {
         MessageCommand::Retry => Moves::default(),
         MessageCommand::Discard => {
             return rejected("this message is still being retried; nothing changed; skip it first");
         }
         // The handler's entry also removes the message, so it would end up both handled and dead (O8).
-        MessageCommand::Skip if active.is_handling_durable_message(letter.to) || is_taken => {
+        MessageCommand::Skip if active.is_handling_durable_message(sent_message.to) || is_taken => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",
             );
@@ -121,7 +121,7 @@ fn plan(
         MessageCommand::Skip => {
             let moves = match projection {
                 Some(effect) => cursors::skipping(partition, messages, effect)?,
-                None => retries::burying(partition, number, &letter, letter.cause),
+                None => retries::burying(partition, number, &sent_message, sent_message.cause),
             };
             let Some(moves) = moves else {
                 return rejected(
@@ -131,5 +131,5 @@ fn plan(
             moves
         }
     };
-    Ok(Some((moves, letter.to.to_owned())))
+    Ok(Some((moves, sent_message.to.to_owned())))
 }

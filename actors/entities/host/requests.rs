@@ -8,8 +8,8 @@ use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::indexes::requests::{CHECK, FIND};
 use tumen_core::entities::messages::requests::{
-    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
-    LIST_EFFECTS, ORDER, SEND,
+    BACKLOG, COUNT_RECEIVED, COUNT_SENT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED, LIST_EFFECTS,
+    ORDER, SEND,
 };
 use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
@@ -92,7 +92,7 @@ impl EntityHost {
                 (Ok(()), REPORT) => self.effects.handle_report(&self.partition, &mut self.messages, delivery),
                 (Ok(()), SEND) => {
                     let is_new = inbox::handle_posted(&self.partition, &mut self.messages, delivery);
-                    self.letters_left += usize::from(is_new);
+                    self.messages_left += usize::from(is_new);
                 }
                 (Ok(()), WATCH | QUERY_FOR_WATCH) if self.partition.records.read().has_files() => {
                     let job = long_polls::prefetch(&self.partition, &delivery);
@@ -108,7 +108,6 @@ impl EntityHost {
                     reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery));
                 }
                 (Ok(()), CHECK) => reads.extend(self.indexes.handle_check(&self.partition, delivery)),
-                (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.messages, &self.reads, delivery),
                 (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
                 (Ok(()), LIST) => {
                     dead_letters::handle_list(&self.partition, &self.messages, &self.reads, delivery);
@@ -277,7 +276,7 @@ impl EntityHost {
                 }
             }
             Finished::Entities(loaded) => {
-                loaded.into_iter().for_each(|it| self.handle_loaded(it.place, it.stored));
+                loaded.into_iter().for_each(|it| self.handle_loaded(it.slot, it.stored));
             }
             Finished::Counts { previous, exact: Some(exact) } => records.correct_counts(previous, &exact),
             Finished::Counts { exact: None, .. } => {}

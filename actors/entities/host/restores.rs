@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use tumen_core::SortedMap;
 use tumen_core::cluster::backup::restore::{Clear, Stage};
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;
@@ -18,7 +17,6 @@ use tumen_core::table::{Payload, Row, collections};
 
 use super::EntityHost;
 use crate::calls::delivery::{Delivery, PendingReply};
-use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::handlers::activations::Activations;
 use crate::entities::handlers::batch::HandlerBatch;
@@ -136,7 +134,7 @@ impl EntityHost {
         }
 
         for id in replaced.keys() {
-            self.active.find(id).into_iter().for_each(|place| self.remove(place));
+            self.active.find(id).into_iter().for_each(|slot| self.remove(slot));
         }
         self.handle_replaced(&replaced);
     }
@@ -146,8 +144,8 @@ impl EntityHost {
         for (id, Replacement { previous, record }) in replaced.iter() {
             let stored = Some(record).filter(|record| !record.is_deletion());
             // An active entity still has its previous state, and its next handler would overwrite the restored state.
-            if let Some(place) = self.active.find(id) {
-                self.active[place].reset(stored.cloned());
+            if let Some(slot) = self.active.find(id) {
+                self.active[slot].reset(stored.cloned());
             }
             self.partition.records.handle_logged(previous.as_ref(), record);
             self.partition.records.check_readable(stored);
@@ -220,10 +218,9 @@ fn cleared_records(table: &Table, body: &[u8]) -> Vec<EntityRecord> {
 }
 
 fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, CallError> {
-    partition.check_first_entity()?;
     restore_stamp(partition).ok_or_else(|| CallError::Rejected(ONLY_IN_RESTORE.into()))?;
     // A running handler could send a message after the drop.
-    if batch.running_len() > 0 || !partition.log.has_tables() {
+    if batch.running_len() > 0 {
         return Err(CallError::Overloaded);
     }
     let mut capacity = 0;
@@ -267,8 +264,6 @@ fn restoring(
     parts: &[Bytes],
     announce: impl FnOnce(&mut IndexChanges),
 ) -> Result<Restoring, CallError> {
-    partition.check_first_entity()?;
-
     let mut capacity = partition.records.free_capacity();
     let mut replaced = Replaced::new();
     let mut moves = Moves::default();
@@ -287,9 +282,6 @@ fn restoring(
 
         match part {
             ExportPart::Record(record) => {
-                if record.has_collections() && !partition.log.has_tables() {
-                    return Err(CallError::Rejected(needs_upgrade("a backup with collections").into()));
-                }
                 // A resent record has the same mark, and must not delete the items that were written after it (B4).
                 if present.is_some_and(|present| present.mark() != record.mark()) {
                     changes.clear(record.collections())?;
@@ -297,10 +289,7 @@ fn restoring(
                 changes.replace_entity(present, &record)?;
                 replaced.insert(record.id().to_owned(), Replacement { previous: stored, record });
             }
-            ExportPart::Letter { change, .. } => {
-                if !partition.log.has_tables() {
-                    return Err(CallError::Rejected(needs_upgrade("a backup with messages").into()));
-                }
+            ExportPart::SentMessage { change, .. } => {
                 if !has_dropped_messages(partition, messages) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
@@ -358,9 +347,7 @@ fn write_messages(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), Ca
 fn index_changes(partition: &Partition, replaced: &Replaced) -> IndexChanges {
     let mut changes = IndexChanges::default();
     for Replacement { previous, record } in replaced.values() {
-        if partition.log.has_tables()
-            && let Ok(kind) = partition.records.kinds().get(record.kind_and_key().0)
-        {
+        if let Ok(kind) = partition.records.kinds().get(record.kind_and_key().0) {
             changes.add_restored(kind, previous.as_ref(), record);
         }
     }

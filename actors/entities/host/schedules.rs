@@ -24,7 +24,7 @@ impl EntityHost {
                 break;
             }
             tracing::debug!(entity = ?id, "reminders corrected, the wall clock is behind the one that set them");
-            if let Some(entity) = self.active.find(id).and_then(|place| self.active[place].entity.as_mut()) {
+            if let Some(entity) = self.active.find(id).and_then(|slot| self.active[slot].entity.as_mut()) {
                 entity.scope().reminders = reminders;
             }
         }
@@ -49,7 +49,7 @@ impl EntityHost {
         let logged = logged.and_then(|changes| self.partition.lock_log().finish(None, changes));
         match (&logged, self.active.find(stored.id())) {
             (Err(_), _) => self.schedule.pause(self.partition.now.instant),
-            (Ok(()), Some(place)) => self.active[place].set_stored(Some(record)),
+            (Ok(()), Some(slot)) => self.active[slot].set_stored(Some(record)),
             (Ok(()), None) => {}
         }
         logged.is_ok()

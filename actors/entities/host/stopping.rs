@@ -19,7 +19,7 @@ use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::Trigger;
-use crate::entities::partition::place::ActivationPlace;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::supervision::{Count, SupervisedInstance};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +53,8 @@ impl EntityHost {
         self.read_clocks();
         let done = Arc::new(done);
         self.effects.finish(&done);
-        for place in self.active.places() {
-            let activation = &mut self.active[place];
+        for slot in self.active.slots() {
+            let activation = &mut self.active[slot];
             // An entity that is loading, or paused for a restore, has no handler to log. Waiting for it would let a
             // hung disk delay the stop.
             if !matches!(activation.running, None | Some(Cause::Loading | Cause::Held { .. })) {
@@ -80,9 +80,9 @@ impl EntityHost {
         self.read_clocks();
         self.phase = Phase::Deactivating;
         let done = Arc::new(done);
-        for place in self.active.places() {
-            self.active[place].stop = Some(Arc::clone(&done));
-            self.schedule.set_check(&mut self.active, place, Some(self.partition.now.instant));
+        for slot in self.active.slots() {
+            self.active[slot].stop = Some(Arc::clone(&done));
+            self.schedule.set_check(&mut self.active, slot, Some(self.partition.now.instant));
         }
         self.end_event();
     }
@@ -91,28 +91,28 @@ impl EntityHost {
     /// the partition is moving or the node is stopping.
     pub(crate) async fn hand_over(&mut self) {
         self.read_clocks();
-        for place in self.active.places() {
-            self.deactivate(place);
+        for slot in self.active.slots() {
+            self.deactivate(slot);
             self.run_batch();
             // Yield, because hooks that never wait would otherwise occupy this thread until all entities are
             // deactivated.
             tokio::task::coop::consume_budget().await;
         }
         self.partition.log.flush();
-        while let Some((place, result)) = poll_fn(|cx| self.batch.poll_running(&mut self.lanes, cx)).await {
+        while let Some((slot, result)) = poll_fn(|cx| self.batch.poll_running(&mut self.lanes, cx)).await {
             self.read_clocks();
-            self.handle_ended(place, result, false);
+            self.handle_ended(slot, result, false);
             self.run_batch();
-            self.deactivate(place);
+            self.deactivate(slot);
             self.run_batch();
             self.partition.log.flush();
         }
         self.indexes.finish_samples(&self.partition).await;
     }
 
-    pub(super) fn deactivate(&mut self, place: ActivationPlace) {
-        if self.active.at(place).is_some_and(|activation| activation.entity.is_some()) {
-            self.begin(place, Cause::Deactivation, Trigger::Deactivate);
+    pub(super) fn deactivate(&mut self, slot: ActivationSlot) {
+        if self.active.at(slot).is_some_and(|activation| activation.entity.is_some()) {
+            self.begin(slot, Cause::Deactivation, Trigger::Deactivate);
         }
     }
 
@@ -123,13 +123,13 @@ impl EntityHost {
             let id = entity.entity_id();
             self.partition.supervised.actor_tracker().count(&entity, Count::Restart);
             self.messages.inboxes.resume(&id, None);
-            self.active.find(&id).into_iter().for_each(|place| self.active[place].interrupt_tasks());
-            if let Some(place) = self.active.find(&id)
-                && let Some(object) = self.active[place].entity.take()
+            self.active.find(&id).into_iter().for_each(|slot| self.active[slot].interrupt_tasks());
+            if let Some(slot) = self.active.find(&id)
+                && let Some(object) = self.active[slot].entity.take()
             {
-                self.active[place].timers.begin(Some(&*object), false);
+                self.active[slot].timers.begin(Some(&*object), false);
                 drop(object);
-                self.advance(place, true);
+                self.advance(slot, true);
             }
         }
     }

@@ -3,7 +3,7 @@
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::{IndexProgress, UNSAMPLED, row_of};
 use tumen_core::entities::messages::MARKS;
-use tumen_core::partitions::reject_reason::{invalid, refused};
+use tumen_core::partitions::reject_reason::{invalid, runtime_rejection};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::collections::ItemChanges;
@@ -54,7 +54,9 @@ impl IndexChanges {
                 format!("the index {:?} refuses the new state: {error}; the entity is unchanged", index.name);
             return Err(match error {
                 IndexError::TooLong(_) | IndexError::TooMany(_) => invalid(reason),
-                IndexError::Unreadable(_) | IndexError::Panicked(_) | IndexError::Hangs => refused(reason),
+                IndexError::Unreadable(_) | IndexError::Panicked(_) | IndexError::Hangs => {
+                    runtime_rejection(reason)
+                }
             });
         }
 
@@ -63,9 +65,7 @@ impl IndexChanges {
             None => values_in_write(oversight, previous).await,
         };
         let mut changes = Self::default();
-        if scope.log.has_tables() {
-            changes.add(kind, record, &known, &next);
-        }
+        changes.add(kind, record, &known, &next);
         scope.index_values = Some(next);
         Ok((changes.len > 0 || changes.rebuilds()).then(|| Box::new(changes)))
     }

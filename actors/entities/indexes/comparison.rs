@@ -87,8 +87,7 @@ impl Index {
     ) -> Result<Option<String>, RoundError> {
         let mut records = entities.clone();
         records.extend(rows.iter().map(|(_, record)| record.clone()));
-        // A primary without `Feature::IndexSamples` responds whatever the caller's state version, so the records may be
-        // too new.
+        // The records may be of a newer state version than this program's.
         if let Some(newer) =
             records.iter().find(|it| !it.is_deletion() && it.version() > self.kind.state_version)
         {

@@ -20,7 +20,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::OwnedMutexGuard;
 use tumen_core::entities::indexes::requests::{Check, Checked, Find, Findings, OTHER_PROGRAM, Wanted};
 use tumen_core::entities::indexes::{IndexProgress, address_of};
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
 
@@ -29,7 +29,6 @@ use super::changes::IndexChanges;
 use super::index::Index;
 use crate::alarm::Alarm;
 use crate::calls::delivery::{Delivery, PendingReply};
-use crate::compat::indexes::serves_older_caller;
 use crate::entities::kind::EntityKind;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::Reads;
@@ -220,7 +219,7 @@ impl Indexes {
         if self.exist() && !opening::is_open(partition, &self.all) {
             self.plan(partition);
         }
-        let place = self.place_of(partition, address).ok_or_else(|| Ok(Findings::hindered(OTHER_PROGRAM)))?;
+        let place = self.place_of(address).ok_or_else(|| Ok(Findings::hindered(OTHER_PROGRAM)))?;
         if let Some(reason) = &self.not_open {
             return Err(Ok(Findings::hindered(reason.to_string())));
         }
@@ -245,11 +244,8 @@ impl Indexes {
         }
     }
 
-    fn place_of(&self, partition: &Partition, address: u64) -> Option<usize> {
-        let present = self.all.iter().position(|it| address_of(it.index.info().fingerprint) == address);
-        present.or_else(|| {
-            self.all.iter().position(|it| serves_older_caller(&it.index, partition.records.table(), address))
-        })
+    fn place_of(&self, address: u64) -> Option<usize> {
+        self.all.iter().position(|it| address_of(it.index.info().fingerprint) == address)
     }
 
     #[inline]
@@ -284,7 +280,7 @@ impl Indexes {
 
     fn respond_to_check(&self, partition: &Partition, place: usize, comparison: Comparison) -> Reply {
         let checked = self.all[place].conclude(partition, comparison);
-        encode_reply(&checked.map_err(|err| refused(err.to_string()))?)
+        encode_reply(&checked.map_err(|err| runtime_rejection(err.to_string()))?)
     }
 
     fn await_difference(&self, mut distrusted: watch::Receiver<Distrusted>) {

@@ -68,7 +68,7 @@ pub trait EffectType: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
 
     /// Returns the message that carries a final error to the entity, if the entity expects a result.
-    fn give_up(&self, message: DurableMessage<'_>, error: &EffectError)
+    fn abandon(&self, message: DurableMessage<'_>, error: &EffectError)
     -> Result<Option<Bytes>, EffectError>;
 }
 
@@ -93,7 +93,8 @@ pub struct AttemptInfo {
 pub enum EffectError {
     /// This program cannot run the effect. It waits for a deploy.
     #[error("{0}")]
-    Refused(String),
+    #[serde(rename = "Refused")]
+    Denied(String),
     /// The effect has returned a rejection. That is final.
     #[error("{0}")]
     Rejected(String),

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tumen_core::entities::EntityRecord;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::supervision::{ActorName, Trouble};
 
 use crate::entities::kind::{EntityKind, EntityKinds};
@@ -173,7 +173,7 @@ impl Job {
         if hanging_in(&self.kind) >= lane.hanging_max() {
             let reason = "an index function hangs in too many threads of a node; `tumen actors` names the entities; \
                 change or delete them and restart that node, or deploy a version whose function returns";
-            return Err(refused(reason).into());
+            return Err(runtime_rejection(reason).into());
         }
         Ok(())
     }
@@ -264,7 +264,7 @@ fn hangs(record: &EntityRecord) -> RoundError {
 }
 
 fn no_thread(reason: &dyn std::fmt::Display) -> RoundError {
-    refused(format!("an index function has no thread: {reason}")).into()
+    runtime_rejection(format!("an index function has no thread: {reason}")).into()
 }
 
 /// Reason why a build or a comparison can't continue.

@@ -1,6 +1,5 @@
 //! The errors of an entity's state.
 
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::encoding;
 
 /// Why this program can't read a stored state. It stays stored.
@@ -37,9 +36,6 @@ pub enum WriteStateError {
     /// Its serialisation failed.
     #[error(transparent)]
     Unwritable(encoding::Error),
-    /// It has a new collection before the cluster's switch of formats.
-    #[error("{}", needs_upgrade("a collection"))]
-    NeedsUpgrade,
     /// It doesn't own one of its collections.
     #[error("it has a collection twice, or one that belongs to another entity or was deleted")]
     ForeignCollection,

@@ -8,7 +8,7 @@ use tumen_core::entities::messages::{DurableMessage, MessageLocation, Number};
 use tumen_core::partitions::request::Reply;
 use tumen_core::sorting::SharedSort;
 
-use super::store::{MessageStore, letters};
+use super::store::{MessageStore, sent_messages};
 use crate::calls::delivery::{Delivery, PendingReply};
 use crate::codec;
 use crate::entities::partition::Partition;
@@ -43,28 +43,34 @@ pub(crate) fn handle_list(partition: &Partition, messages: &MessageStore, reads:
 fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) -> Reply {
     let ledger = messages.shared.effects();
     let effects = ledger.after(after, None).filter(|effect| effect.is_failing()).take(limit);
-    let mut failing: Vec<_> =
-        effects.map(|it| (it.number, DurableMessage { cause: &it.progress.error, ..it.letter() })).collect();
+    let mut failing: Vec<_> = effects
+        .map(|it| (it.number, DurableMessage { cause: &it.progress.error, ..it.sent_message() }))
+        .collect();
     for ((number, bytes), failure) in
         messages.inboxes.failing().filter(|((number, _), _)| Some(*number) > after)
     {
         failing.extend(
             DurableMessage::decode(bytes)
-                .map(|letter| (*number, DurableMessage { cause: &failure.why, ..letter })),
+                .map(|sent_message| (*number, DurableMessage { cause: &failure.why, ..sent_message })),
         );
     }
 
     failing.shared_sort_by_key(|(number, _)| *number);
-    page(failing.into_iter().take(limit).map(|(number, letter)| Listed { number, letter: letter.encode() }))
+    page(
+        failing
+            .into_iter()
+            .take(limit)
+            .map(|(number, sent_message)| Listed { number, sent_message: sent_message.encode() }),
+    )
 }
 
 /// Handles a [`Search`] for effects.
 pub(crate) fn list_effects(messages: &MessageStore, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let listed = |effect: &Effect| {
-        let letter =
-            DurableMessage { cause: &effect.progress.encode(), body: &[], ..effect.letter() }.encode();
-        (Listed { number: effect.number, letter }, effect.is_running())
+        let sent_message =
+            DurableMessage { cause: &effect.progress.encode(), body: &[], ..effect.sent_message() }.encode();
+        (Listed { number: effect.number, sent_message }, effect.is_running())
     };
 
     let ledger = messages.shared.effects();
@@ -75,20 +81,22 @@ pub(crate) fn list_effects(messages: &MessageStore, body: &[u8]) -> Reply {
 fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
     let key = after.map(|after| MessageLocation::Dead.key(after));
     let mut failure = None;
-    let dead = letters(table, MessageLocation::DEAD, key.as_deref().map_or(Unbounded, Excluded));
-    let dead = dead.map_while(|letter| letter.map_err(|error| failure = Some(error)).ok());
-    let reply = page(dead.map(|(_, number, letter)| Listed { number, letter }).take(limit));
+    let dead = sent_messages(table, MessageLocation::DEAD, key.as_deref().map_or(Unbounded, Excluded));
+    let dead = dead.map_while(|sent_message| sent_message.map_err(|error| failure = Some(error)).ok());
+    let reply = page(dead.map(|(_, number, sent_message)| Listed { number, sent_message }).take(limit));
     failure.map_or(reply, |error| Err(error.into()))
 }
 
 pub(crate) fn page(all: impl Iterator<Item = Listed>) -> Reply {
     let mut len = 0;
     // Strip the ids, because the requesting node may not support them.
-    let all =
-        all.map(|Listed { number, letter }| Listed { number, letter: DurableMessage::without_id(letter) });
+    let all = all.map(|Listed { number, sent_message }| Listed {
+        number,
+        sent_message: DurableMessage::without_id(sent_message),
+    });
     let fitting = all.take_while(|listed| {
         let fits = len < PAGE_LEN_MAX;
-        len += listed.letter.len();
+        len += listed.sent_message.len();
         fits
     });
     encode_reply(&fitting.collect::<Vec<_>>())

@@ -15,7 +15,7 @@ use tumen_core::partitions::reject_reason::{NO_SUCH_MESSAGE, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::dead_letters::page;
-use super::store::{MessageEntry, MessageStore, letters};
+use super::store::{MessageEntry, MessageStore, sent_messages};
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
 use crate::calls::export_parts::with_id;
@@ -63,7 +63,7 @@ impl DelayedCount {
 /// Sums each entity's delayed messages. Unreadable messages count only towards the partition's limit.
 fn count(table: &Table) -> DelayedShares {
     let mut time_slices = DelayedShares::default();
-    letters(table, MessageLocation::DELAYED, Unbounded)
+    sent_messages(table, MessageLocation::DELAYED, Unbounded)
         .map_while(Result::ok)
         .for_each(|(_, _, message)| time_slices.add(&message));
     time_slices
@@ -78,10 +78,10 @@ pub(crate) fn list(table: &Table, body: &[u8]) -> Reply {
     };
 
     let mut failure = None;
-    let found = letters(table, MessageLocation::DELAYED, key.as_deref().map_or(Unbounded, Excluded))
+    let found = sent_messages(table, MessageLocation::DELAYED, key.as_deref().map_or(Unbounded, Excluded))
         .map_while(|message| message.map_err(|error| failure = Some(error)).ok())
         .filter(|(_, _, message)| DurableMessage::decode(message).is_some_and(is_wanted))
-        .map(|(_, number, message)| Listed { number, letter: message });
+        .map(|(_, number, message)| Listed { number, sent_message: message });
     let reply = page(found.take(limit as usize));
     failure.map_or(reply, |error| Err(error.into()))
 }

@@ -5,11 +5,9 @@
 //! log entry.
 
 use tumen_core::PartitionId;
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
 use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Received, Tally};
 use tumen_core::entities::split_id;
-use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::store::{MOVED_AT_ONCE, MOVED_LEN, MessageEntry, MessageStore};
@@ -35,12 +33,7 @@ impl InboxWriter {
     }
 
     /// Accepts the batches that have arrived. Returns the number of new messages.
-    pub(crate) fn accept(
-        &mut self,
-        partition: &Partition,
-        messages: &mut MessageStore,
-        is_held: bool,
-    ) -> usize {
+    pub(crate) fn accept(&mut self, partition: &Partition, messages: &mut MessageStore) -> usize {
         let mut accepted = 0;
         let mut arrived = std::mem::take(&mut self.arrived).into_iter().peekable();
         while arrived.peek().is_some() {
@@ -61,7 +54,7 @@ impl InboxWriter {
             }
 
             let count = moves.added.len();
-            match log_accepted(partition, messages, is_held, moves) {
+            match log_accepted(partition, messages, moves) {
                 Ok(receipt) => {
                     accepted += count;
                     // Withhold the receipts until a quorum has the entry. A sender deletes confirmed messages, so a
@@ -87,30 +80,30 @@ fn add_batch(
         Err(_) => (codec::decode_body(body).map_err(|_| malformed())?, None),
     };
 
-    let offered = batch.letters.len();
+    let offered = batch.sent_messages.len();
     // A batch and its duplicate can end up in the same entry, whose marks are not in the log yet (O5).
     for marks in [messages.marks(), &moves.marks] {
-        let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
-        batch.letters.drain(..known);
+        let known = batch.sent_messages.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
+        batch.sent_messages.drain(..known);
     }
 
     // An inbox ignores a message that it can't decode, so the message's row would stay in the table forever.
-    if batch.letters.iter().any(|(_, message)| DurableMessage::decode(message).is_none()) {
+    if batch.sent_messages.iter().any(|(_, message)| DurableMessage::decode(message).is_none()) {
         return Err(malformed());
     }
-    let Some((last, _)) = batch.letters.last() else { return Ok(()) };
+    let Some((last, _)) = batch.sent_messages.last() else { return Ok(()) };
     check_capacity(partition, messages, batch.source, moves)?;
 
     // The entry's own marks come first, because they are newer than the logged ones.
     let newest =
         [&moves.marks, messages.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
     let previous = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
-    let new = batch.letters.len() as u64;
+    let new = batch.sent_messages.len() as u64;
     let tally = earlier
         .map(|earlier| Tally::after_batch(previous, earlier.saturating_add(offered as u64 - new), new));
 
     moves.marks.accept(batch.source, *last, tally);
-    moves.added.extend(batch.letters.into_iter().map(|(_, message)| (MessageLocation::Inbox, message)));
+    moves.added.extend(batch.sent_messages.into_iter().map(|(_, message)| (MessageLocation::Inbox, message)));
     Ok(())
 }
 
@@ -130,13 +123,8 @@ fn check_capacity(
 }
 
 /// Logs accepted messages, and returns their receipt.
-fn log_accepted(partition: &Partition, messages: &mut MessageStore, is_held: bool, moves: Moves) -> Reply {
+fn log_accepted(partition: &Partition, messages: &mut MessageStore, moves: Moves) -> Reply {
     if !moves.added.is_empty() {
-        // During a consistent snapshot, no message may move from one partition's copy to another's (O9).
-        if is_held || !partition.log.has_tables() {
-            return Err(CallError::Overloaded);
-        }
-        partition.check_first_entity()?;
         partition.records.begin_entry(&mut partition.records.free_capacity()).reserve(moves.growth())?;
         messages.log_moves(partition, moves, "")?;
     }
@@ -177,10 +165,6 @@ fn posting(
     if let Some(note) = &mut delivery.key_note {
         note.exclude_other_way(kind, key);
     }
-    if !partition.log.has_tables() {
-        return Err(refused(needs_upgrade("sending a message")));
-    }
-    partition.check_first_entity()?;
     if posted.delay.is_zero() && messages.inboxes.full().contains_key(posted.to) {
         return Err(backlog_full(posted.to));
     }

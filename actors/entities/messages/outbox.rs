@@ -1,5 +1,11 @@
-//! Sends batches of messages to their target partitions, and deletes the messages that were confirmed.
-//! [`Outbox`](tumen_core::entities::messages::Outbox) decides what to send.
+//! Sends a partition's outgoing messages to their target partitions, and deletes those that were confirmed.
+//!
+//! ```text
+//!  logged by a write quorum ─▶ sent in a batch ─▶ confirmed by the target's receipt ─▶ row deleted
+//! ```
+//!
+//! [`Outbox`](tumen_core::entities::messages::Outbox) decides what to send, and when to retry. Each batch also says how
+//! many messages its target has confirmed before, so that the target can detect a gap.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -24,7 +30,6 @@ use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
-use tumen_core::entities::messages::DurableMessage;
 
 /// The rows of confirmed messages may remain for this long, so that one entry can delete many of them.
 const DELETE_WITHIN: Duration = Duration::from_millis(100);
@@ -32,16 +37,17 @@ const DELETE_WITHIN: Duration = Duration::from_millis(100);
 /// Tracks the batches in flight, and processes their receipts.
 #[derive(Default)]
 pub(crate) struct OutboxSender {
-    under_way: FuturesUnordered<BoxFuture<'static, Carried>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, BatchResult>>,
     /// Confirmed messages whose rows are not deleted yet.
     confirmed: Vec<(MessageLocation, Number)>,
     /// [`Marks::confirmed`] including those messages, for each partition that has sent this worker a receipt.
-    counts: BTreeMap<u32, u64>,
+    confirmed_counts: BTreeMap<u32, u64>,
+    /// When the rows of `confirmed` must be deleted, even if they are few.
     delete_at: Option<Instant>,
 }
 
 /// The result of sending a batch.
-struct Carried {
+struct BatchResult {
     target: u32,
     /// `None`: it was not confirmed.
     receipt: Option<Receipt>,
@@ -76,18 +82,12 @@ impl OutboxSender {
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
         }
-        for (target, mut durable_messages) in
-            if may_send { outbox.take_batches(partition.now.messages) } else { Vec::new() }
-        {
-            if !partition.router.routing_table().all_read_message_ids() {
-                durable_messages = durable_messages
-                    .into_iter()
-                    .map(|(number, message)| (number, DurableMessage::without_id(message)))
-                    .collect();
-            }
-            let batch = Batch { source: fence.partition.index, stamp, letters: durable_messages };
-            let earlier = partition.log.counts_messages().then(|| self.count_of(target, messages.marks()));
-            self.under_way.push(Box::pin(carry(partition.router.clone(), target, batch, earlier)));
+
+        let batches = if may_send { outbox.take_batches(partition.now.messages) } else { Vec::new() };
+        for (target, sent_messages) in batches {
+            let batch = Batch { source: fence.partition.index, stamp, sent_messages };
+            let earlier = self.confirmed_by(target, messages.marks());
+            self.in_flight.push(Box::pin(deliver(partition.router.clone(), target, batch, earlier)));
         }
         let (unsent, _) = outbox.size();
         let has_unsent = !may_send && unsent > 0;
@@ -99,21 +99,20 @@ impl OutboxSender {
         let has_receipts = self.take_receipts(partition, messages, alarm);
         let report_at = messages.report(partition.records.table(), now);
         let next_at = messages.shared.outbox().next_at();
-        let lanes = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
+        let retry_at = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
 
-        let is_blocked = has_unsent || messages.quorum.is_refused() || messages.is_stale();
+        // No event announces that the obstacle is gone, so the worker has to check.
+        let is_blocked = has_unsent || messages.quorum.is_rejected() || messages.is_stale();
         if is_blocked && !has_lease {
             alarm.set_on_maintenance_timer(LEASE_CHECK_EVERY);
         }
 
-        let times = [
-            lanes,
-            self.delete_at,
-            report_at,
-            (is_blocked && has_lease).then_some(now + LEASE_CHECK_EVERY),
-            (has_receipts || is_waiting_for_log && reached.is_some()).then_some(now),
-        ];
-        times.into_iter().flatten().min()
+        let recheck_at = (is_blocked && has_lease).then_some(now + LEASE_CHECK_EVERY);
+        let has_more_work = has_receipts || is_waiting_for_log && reached.is_some();
+        [retry_at, self.delete_at, report_at, recheck_at, has_more_work.then_some(now)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Processes the receipts. Returns whether any batch has completed.
@@ -123,26 +122,28 @@ impl OutboxSender {
         messages: &mut MessageStore,
         alarm: &Alarm,
     ) -> bool {
-        let mut has_ended = false;
-        while let Poll::Ready(Some(Carried { target, receipt })) =
-            self.under_way.poll_next_unpin(&mut alarm.context())
+        let mut has_results = false;
+        while let Poll::Ready(Some(BatchResult { target, receipt })) =
+            self.in_flight.poll_next_unpin(&mut alarm.context())
         {
             let confirmed = messages.shared.outbox().handle_receipt(partition.now.messages, target, receipt);
-            let count = self.count_of(target, messages.marks()) + confirmed.len() as u64;
-            self.counts.insert(target, count);
+            let count = self.confirmed_by(target, messages.marks()) + confirmed.len() as u64;
+            self.confirmed_counts.insert(target, count);
             self.confirmed.extend(confirmed);
-            has_ended = true;
+            has_results = true;
             messages.mark_changed();
         }
         if !self.confirmed.is_empty() {
             self.delete_at.get_or_insert(partition.now.instant + DELETE_WITHIN);
         }
-        has_ended
+        has_results
     }
 
+    /// Deletes the rows of confirmed messages, once they fill an entry or [`DELETE_WITHIN`] has passed.
     pub(crate) fn delete_confirmed(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let is_due = self.delete_at.take_if(|at| *at <= partition.now.instant).is_some();
-        while self.confirmed.len() >= if is_due { 1 } else { MOVED_AT_ONCE } {
+        let len_min = if is_due { 1 } else { MOVED_AT_ONCE };
+        while self.confirmed.len() >= len_min {
             // Delete the oldest messages first, so that the next primary finds a count and exactly the messages that
             // follow it.
             let count = self.confirmed.len().min(MOVED_AT_ONCE);
@@ -170,34 +171,34 @@ impl OutboxSender {
         let outbox = messages.shared.outbox();
         let sent = |target: &u32| {
             let covered = marks.get(target).map_or(0, |mark| outbox.count_up_to(*target, *mark)) as u64;
-            (*target, Sent { confirmed: self.count_of(*target, messages.marks()), covered })
+            (*target, Sent { confirmed: self.confirmed_by(*target, messages.marks()), covered })
         };
-        let targets = marks.keys().chain(messages.marks().confirmed.keys()).chain(self.counts.keys());
+        let targets =
+            marks.keys().chain(messages.marks().confirmed.keys()).chain(self.confirmed_counts.keys());
         encode_reply(&targets.map(sent).collect_map())
     }
 
     /// Total number of messages that the `target` partition has confirmed.
-    fn count_of(&self, target: u32, logged: &Marks) -> u64 {
-        self.counts.get(&target).or_else(|| logged.confirmed.get(&target)).copied().unwrap_or(0)
+    fn confirmed_by(&self, target: u32, logged: &Marks) -> u64 {
+        self.confirmed_counts.get(&target).or_else(|| logged.confirmed.get(&target)).copied().unwrap_or(0)
     }
 }
 
 /// Sends a batch to the target partition's primary, and returns the receipt. `earlier` is the number of messages that
 /// were sent before this batch.
-async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) -> Carried {
+async fn deliver(router: Router, target: u32, batch: Batch, earlier: u64) -> BatchResult {
     let source = PartitionId::user(batch.source);
     let partition = PartitionId::user(target);
-    let body = earlier.map_or_else(|| encode_reply(&batch), |earlier| encode_reply(&(&batch, earlier)));
-    let reply = match body {
+    let reply = match encode_reply(&(&batch, earlier)) {
         Ok(body) => router.call_partition(partition, DELIVER, body, CallOptions::default()).await,
         Err(err) => Err(err),
     };
     match &reply {
         Ok(_) => {}
-        Err(CallError::Rejected(error)) if error.refusal() != Some(RejectReason::NodeFull) => {
+        Err(CallError::Rejected(error)) if error.rejection() != Some(RejectReason::NodeFull) => {
             tracing::warn!(%source, %partition, error = error.text, "partition rejects sent messages, retrying later");
         }
         Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),
     }
-    Carried { target, receipt: reply.ok().and_then(|reply| codec::decode_body(&reply).ok()) }
+    BatchResult { target, receipt: reply.ok().and_then(|reply| codec::decode_body(&reply).ok()) }
 }

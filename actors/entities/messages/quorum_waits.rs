@@ -53,7 +53,7 @@ impl QuorumWaits {
     }
 
     /// True if the log has rejected a wait, so that nothing will wake the worker for it.
-    pub(crate) const fn is_refused(&self) -> bool {
+    pub(crate) const fn is_rejected(&self) -> bool {
         self.is_wanted
     }
 
@@ -65,7 +65,7 @@ impl QuorumWaits {
             match (log.wait_for_quorum(self.waits.back().map(|last| last.end)), self.waits.back_mut()) {
                 (Ok(Some((end, reached))), _) => self.waits.push_back(Wait { end, reached, replies }),
                 (Ok(None), Some(last)) => last.replies.extend(replies),
-                (Ok(None), None) | (Err(_), _) => self.refuse(replies),
+                (Ok(None), None) | (Err(_), _) => self.reject(replies),
             }
         }
         let mut reached = None;
@@ -78,14 +78,14 @@ impl QuorumWaits {
                 self.held -= replies.len();
                 replies.into_iter().for_each(|PendingReply { delivery, reply }| delivery.reply(reply));
             } else {
-                self.refuse(replies);
+                self.reject(replies);
             }
         }
         reached
     }
 
     /// Fails these requests with `NotReady`. All of them are safe to retry.
-    fn refuse(&mut self, replies: Vec<PendingReply>) {
+    fn reject(&mut self, replies: Vec<PendingReply>) {
         self.held -= replies.len();
         // The outbox may depend on the same wait, and its messages would never be sent without a new wait.
         self.is_wanted = true;

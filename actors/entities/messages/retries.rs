@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use tumen_core::compat::failure::spell;
 use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MessageLocation, Moves, Number};
+use tumen_core::partitions::failure::stored::spell;
 use tumen_core::partitions::failure::{Cause, Failure, with_details};
 use tumen_core::partitions::reject_reason::{NO_SUCH_ENTITY, RejectReason};
 use tumen_core::partitions::request::CallError;
@@ -24,7 +24,7 @@ use crate::entities::partition::Partition;
 use crate::entities::partition::oversight::HandlerOutcome;
 
 /// Minimum time for which a message is retried if the runtime rejects it, for example until a deploy adds its handler.
-pub(crate) const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const RETRY_REJECTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// The result of one attempt to handle a message.
 pub(crate) enum Verdict {
@@ -46,15 +46,15 @@ impl Verdict {
             failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
         match outcome {
             _ if RejectReason::of(error) == Some(RejectReason::NodeFull) => Self::LacksRoom(reason),
-            HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::NoSuchEntity) => {
+            HandlerOutcome::Denied if RejectReason::of(error) == Some(RejectReason::NoSuchEntity) => {
                 Self::NoReceiver
             }
-            HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::Invalid) => {
+            HandlerOutcome::Denied if RejectReason::of(error) == Some(RejectReason::Invalid) => {
                 let text = failure.map_or("", |failure| &failure.text);
                 Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
             }
-            HandlerOutcome::Refused | HandlerOutcome::Abandoned => {
-                Self::Failed { reason, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
+            HandlerOutcome::Denied | HandlerOutcome::Abandoned => {
+                Self::Failed { reason, retry_for: retry_for.max(RETRY_REJECTED_FOR) }
             }
             HandlerOutcome::Blocked => Self::Failed { reason, retry_for: Duration::ZERO },
             HandlerOutcome::Rejected => Self::Rejected(reason),
@@ -83,7 +83,7 @@ pub(crate) fn judge(
             );
         }
         // The sender expected that the receiver may be missing, so no operator is needed.
-        Verdict::Rejected(_) if message.read_rejection().refusal() == Some(RejectReason::NoSuchEntity) => {
+        Verdict::Rejected(_) if message.read_rejection().rejection() == Some(RejectReason::NoSuchEntity) => {
             return Some(dropped());
         }
         Verdict::Rejected(reason) => {

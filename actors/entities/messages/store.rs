@@ -169,7 +169,8 @@ impl MessageStore {
 
     fn load(&mut self, table: &Table) {
         let mut outbox = Outbox::default();
-        for (location, number, message) in letters(table, MessageLocation::OUTBOX, Unbounded).flatten() {
+        for (location, number, message) in sent_messages(table, MessageLocation::OUTBOX, Unbounded).flatten()
+        {
             if let MessageLocation::Outbox(target) = location {
                 outbox.push(target, number, self.shared.charge(message));
             }
@@ -177,7 +178,7 @@ impl MessageStore {
         *self.shared.outbox() = outbox;
         self.inboxes = Inboxes::default();
         *self.shared.effects() = Ledger::default();
-        for (_, number, message) in letters(table, MessageLocation::INBOX, Unbounded).flatten() {
+        for (_, number, message) in sent_messages(table, MessageLocation::INBOX, Unbounded).flatten() {
             let message = self.shared.charge(message);
             if DurableMessage::is_effect(&message) {
                 self.shared.effects().push(number, &message, true);
@@ -212,7 +213,7 @@ impl MessageStore {
             return Some(now);
         }
         // This reads as far as the release will, which then finds the blocks in memory.
-        let letters = self.delayed(partition.records.table());
+        let sent_messages = self.delayed(partition.records.table());
         let mut len = 0;
         let is_released = move |(location, _, bytes): &(MessageLocation, Number, Bytes)| {
             let fits = len < MOVED_LEN;
@@ -222,7 +223,11 @@ impl MessageStore {
         self.is_reading_delayed = true;
         reads.start(move |_| {
             // Read one more message for `find_next_delayed`, which would otherwise read a file on the worker's thread.
-            letters.map_while(Result::ok).take(MOVED_AT_ONCE + 1).take_while(is_released).for_each(drop);
+            sent_messages
+                .map_while(Result::ok)
+                .take(MOVED_AT_ONCE + 1)
+                .take_while(is_released)
+                .for_each(drop);
             Finished::Delayed(now)
         });
         None
@@ -287,7 +292,7 @@ impl MessageStore {
         &self,
         table: &Table,
     ) -> impl Iterator<Item = Result<(MessageLocation, Number, Bytes), TableError>> + use<> {
-        letters(
+        sent_messages(
             table,
             MessageLocation::DELAYED,
             Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()),
@@ -390,7 +395,7 @@ impl MessageStore {
         // The reader holds the table's lock, which `all_items` takes again.
         drop(reader);
         let has_any = |location| table.all_items(location).next().is_some();
-        let has_letters = self.next_delayed.is_some()
+        let has_sent_messages = self.next_delayed.is_some()
             || dead > 0
             || [MessageLocation::OUTBOX, MessageLocation::INBOX].into_iter().any(has_any);
         Backlog {
@@ -401,7 +406,7 @@ impl MessageStore {
             full: (outbox.full_count() + inboxes.full().len() + full_delays) as u64,
             delayed,
             dead,
-            is_used: has_letters || self.marks.has_sent || !self.marks.accepted.is_empty(),
+            is_used: has_sent_messages || self.marks.has_sent || !self.marks.accepted.is_empty(),
         }
     }
 
@@ -435,7 +440,7 @@ pub(crate) fn id_rows(table: &Table) -> impl Iterator<Item = Row> + use<> {
 
 /// Iterates over the messages in one collection from `start` on. Only delayed messages and dead letters can be on disk,
 /// so only reading those can fail.
-pub(crate) fn letters(
+pub(crate) fn sent_messages(
     table: &Table,
     collection: CollectionId,
     start: Bound<&[u8]>,

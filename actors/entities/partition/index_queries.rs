@@ -2,7 +2,7 @@
 
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::found::{FoundBy, Withheld};
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::Reply;
 
 use crate::entities::kind::EntityKind;
@@ -15,11 +15,11 @@ pub(super) fn respond_if_matching(
     stored: Option<&EntityRecord>,
     query: &dyn Fn() -> Reply,
 ) -> Reply {
-    let Some(place) = kind.indexes.iter().position(|index| index.fingerprint == found_by.index) else {
+    let Some(slot) = kind.indexes.iter().position(|index| index.fingerprint == found_by.index) else {
         return Ok(Withheld::OtherProgram.to_reply());
     };
-    let values = values_of(kind, stored).swap_remove(place);
-    let values = values.map_err(|err| refused(format!("the entity cannot be indexed: {err}")))?;
+    let values = values_of(kind, stored).swap_remove(slot);
+    let values = values.map_err(|err| runtime_rejection(format!("the entity cannot be indexed: {err}")))?;
     if values.iter().all(|value| value != found_by.value) {
         return Ok(Withheld::Changed.to_reply());
     }

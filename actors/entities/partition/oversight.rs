@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 use tumen_core::crashes::{Suspension, Work};
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, HandlerKind, Supervision};
 
@@ -44,7 +44,7 @@ pub(crate) enum HandlerOutcome {
     /// The handler has rejected its message, so a retry would be useless.
     Rejected,
     /// The runtime has rejected the message or the handler's result.
-    Refused,
+    Denied,
     /// The handler was not run, because it is known to crash the process.
     Blocked,
     /// The handler was dropped, because its partition is leaving this node or the lease has expired. The next primary
@@ -54,7 +54,7 @@ pub(crate) enum HandlerOutcome {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        Self { error, outcome: HandlerOutcome::Refused }
+        Self { error, outcome: HandlerOutcome::Denied }
     }
 }
 
@@ -145,13 +145,13 @@ impl Oversight {
                     outcome: HandlerOutcome::Abandoned,
                 };
             }
-            Interrupted::Refused if self.supervised.stop_signal().is_stopping() => {
+            Interrupted::Rejected if self.supervised.stop_signal().is_stopping() => {
                 return Failure {
                     error: CallError::Fenced { changed: false },
                     outcome: HandlerOutcome::Abandoned,
                 };
             }
-            Interrupted::Refused => return reason.call_error().into(),
+            Interrupted::Rejected => return reason.call_error().into(),
             Interrupted::LeaseLost => {
                 return Failure { error: reason.call_error(), outcome: HandlerOutcome::Abandoned };
             }
@@ -191,10 +191,10 @@ struct Limit {
 #[cold]
 fn suspended(handler_kind: HandlerKind, err: &Suspension) -> Failure {
     match (handler_kind, err) {
-        (HandlerKind::Start, _) => refused(format!("the entity is not activated: {err}")).into(),
-        (_, Suspension::SameCode(_)) => refused(err.to_string()).into(),
+        (HandlerKind::Start, _) => runtime_rejection(format!("the entity is not activated: {err}")).into(),
+        (_, Suspension::SameCode(_)) => runtime_rejection(err.to_string()).into(),
         (_, Suspension::Culprit(_)) => {
-            Failure { error: refused(err.to_string()), outcome: HandlerOutcome::Blocked }
+            Failure { error: runtime_rejection(err.to_string()), outcome: HandlerOutcome::Blocked }
         }
     }
 }

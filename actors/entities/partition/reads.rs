@@ -15,9 +15,9 @@ use tumen_core::entities::requests::EXPORT;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::Partition;
-use super::place::ActivationPlace;
 use super::records::Records;
 use super::reminder_windows::Fetched;
+use super::slot::ActivationSlot;
 use super::unreadable::UnreadableEntities;
 use crate::alarm::Alarm;
 use crate::call_chain;
@@ -38,12 +38,12 @@ pub(crate) struct Reads {
 }
 
 struct Unloaded {
-    place: ActivationPlace,
+    slot: ActivationSlot,
     id: Arc<str>,
 }
 
 pub(crate) struct Loaded {
-    pub(crate) place: ActivationPlace,
+    pub(crate) slot: ActivationSlot,
     pub(crate) stored: Result<Option<EntityRecord>, TableError>,
 }
 
@@ -155,8 +155,8 @@ impl Reads {
     }
 
     /// Reads an entity's record, together with others of the same event.
-    pub(crate) fn load(&mut self, place: ActivationPlace, id: Arc<str>) {
-        self.unloaded.push(Unloaded { place, id });
+    pub(crate) fn load(&mut self, slot: ActivationSlot, id: Arc<str>) {
+        self.unloaded.push(Unloaded { slot, id });
     }
 
     /// Starts the jobs that are due.
@@ -164,7 +164,7 @@ impl Reads {
         while !self.unloaded.is_empty() {
             let group = self.unloaded.split_off(self.unloaded.len().saturating_sub(READ_TOGETHER));
             self.start(move |table| {
-                let load = |Unloaded { place, id }| Loaded { place, stored: table.entity(&id) };
+                let load = |Unloaded { slot, id }| Loaded { slot, stored: table.entity(&id) };
                 Finished::Entities(group.into_iter().map(load).collect())
             });
         }

@@ -76,8 +76,8 @@ impl Records {
 
     /// Number of stored entities of a kind. In a table with files it is an estimate at first.
     pub(crate) fn stored_count(&self, kind: &str) -> u64 {
-        let place = self.store.kinds.all.iter().position(|known| known.name == kind);
-        place.map_or(0, |place| self.counts[place].max(0) as u64)
+        let slot = self.store.kinds.all.iter().position(|known| known.name == kind);
+        slot.map_or(0, |slot| self.counts[slot].max(0) as u64)
     }
 
     pub(crate) const fn kinds(&self) -> &EntityKinds {

@@ -14,8 +14,8 @@ use tumen_core::entities::handlers::condition;
 use tumen_core::entities::indexes::found::FoundBy;
 use tumen_core::entities::indexes::requests::{CHECK, FIND};
 use tumen_core::entities::messages::requests::{
-    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
-    LIST_EFFECTS, ORDER, SEND,
+    BACKLOG, CONSISTENT_SNAPSHOT, COUNT_RECEIVED, COUNT_SENT, DELIVER, DROP_ALL, DROP_DELAYED, LIST,
+    LIST_DELAYED, LIST_EFFECTS, ORDER, SEND,
 };
 use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{
@@ -24,7 +24,7 @@ use tumen_core::entities::requests::{
 use tumen_core::entities::watches::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, HandlerKind};
 use tumen_core::table::Part;
@@ -47,7 +47,18 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     // These requests need no client session either, because they are safe to retry.
     let queries = [
         queries,
-        vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK, REPORT],
+        vec![
+            DELIVER,
+            BACKLOG,
+            COUNT_RECEIVED,
+            COUNT_SENT,
+            LIST,
+            CONSISTENT_SNAPSHOT,
+            WATCH,
+            QUERY_FOR_WATCH,
+            CHECK,
+            REPORT,
+        ],
         vec![WAIT, COLLECT, LAGS],
     ]
     .concat();
@@ -116,7 +127,7 @@ impl EntityStore {
                 return respond();
             };
             let work = Work::of_entity(query.id, handler_kind, fingerprint(query.body));
-            crashes.run(&work, respond).map_err(|reason| refused(reason.to_string()))?
+            crashes.run(&work, respond).map_err(|reason| runtime_rejection(reason.to_string()))?
         };
 
         let usage = actor_tracker.map(ActorTracker::usage);

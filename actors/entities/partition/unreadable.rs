@@ -102,10 +102,10 @@ impl UnreadableEntities {
                 if len >= CHECKED_LEN_MAX {
                     break;
                 }
-                let Some(place) = self.unchecked.checked_sub(1) else { break };
-                self.unchecked = place;
+                let Some(slot) = self.unchecked.checked_sub(1) else { break };
+                self.unchecked = slot;
                 // The record is cloned, because the check runs the application's code and must not hold the table's lock.
-                let Some(stored) = table.read().entity_at(place).cloned() else { continue };
+                let Some(stored) = table.read().entity_at(slot).cloned() else { continue };
                 len += stored.state().len();
                 self.check(&stored);
             }

@@ -30,7 +30,7 @@ enum Share {
 
 /// A message that is charged to the budget until its last copy is dropped.
 struct Charged {
-    letter: Bytes,
+    sent_message: Bytes,
     budget: Arc<MessageBudget>,
     time_slices: Option<[Share; 2]>,
 }
@@ -90,7 +90,7 @@ impl MessageBudget {
             let mut all = self.time_slices.lock();
             time_slices.into_iter().for_each(|share| *all.entry(share).or_default() += size);
         }
-        Bytes::from_owner(Charged { letter: message, budget: Arc::clone(self), time_slices })
+        Bytes::from_owner(Charged { sent_message: message, budget: Arc::clone(self), time_slices })
     }
 
     /// Returns the current usage that applies to a new message with this sender and name. The sender is empty outside a
@@ -118,13 +118,13 @@ fn shares_of(sender: &str, name: &str) -> [Share; 2] {
 
 impl AsRef<[u8]> for Charged {
     fn as_ref(&self) -> &[u8] {
-        &self.letter
+        &self.sent_message
     }
 }
 
 impl Drop for Charged {
     fn drop(&mut self) {
-        let size = self.letter.len() + MESSAGE_OVERHEAD;
+        let size = self.sent_message.len() + MESSAGE_OVERHEAD;
         self.budget.total.fetch_sub(size, Ordering::Relaxed);
 
         let Some(time_slices) = self.time_slices else { return };

@@ -120,7 +120,7 @@ impl<'a> Follower<'a> {
         if has_gap {
             unread.changes.clear();
         } else if !fits {
-            return Err(self.refuse());
+            return Err(self.reject());
         }
 
         let position = unused.max(unread.changes.last().map_or(0, |last| last.position)) + 1;
@@ -145,7 +145,7 @@ impl<'a> Follower<'a> {
     }
 
     pub(super) fn cursor(&self) -> Option<Cursor> {
-        self.effect.as_ref().map(|effect| Cursor::of(&effect.letter()))
+        self.effect.as_ref().map(|effect| Cursor::of(&effect.sent_message()))
     }
 
     /// A position above all that the projection may have seen for this key.
@@ -158,19 +158,19 @@ impl<'a> Follower<'a> {
     fn write_within_share(&self, cursor: &Cursor, moves: &mut Moves) -> Result<(), CallError> {
         let message = self.message_with(cursor);
         let count = usize::from(self.effect.is_none());
-        let previous_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
+        let previous_len = self.effect.as_ref().map_or(0, |effect| effect.sent_message().body.len());
         let growth = message.len().saturating_sub(previous_len);
         if !self.messages.shared.effects().has_capacity(self.id, self.name, count, growth) {
-            return Err(self.refuse());
+            return Err(self.reject());
         }
 
-        let takes_letter = !moves.removed.is_empty();
-        self.messages.shared.check_budget(self.id, self.name, takes_letter)?;
+        let takes_message = !moves.removed.is_empty();
+        self.messages.shared.check_budget(self.id, self.name, takes_message)?;
         self.put(message, moves);
         Ok(())
     }
 
-    fn refuse(&self) -> CallError {
+    fn reject(&self) -> CallError {
         self.messages.shared.effects().set_full(self.id, self.name);
         too_much_unread(self.id, self.name)
     }
@@ -186,7 +186,8 @@ impl<'a> Follower<'a> {
     fn message_with(&self, cursor: &Cursor) -> Bytes {
         let body = &cursor.encode();
         if let Some(effect) = &self.effect {
-            return DurableMessage { cause: &effect.progress.encode(), body, ..effect.letter() }.encode();
+            return DurableMessage { cause: &effect.progress.encode(), body, ..effect.sent_message() }
+                .encode();
         }
 
         let message = DurableMessage {
@@ -210,7 +211,7 @@ fn no_attempts() -> String {
 }
 
 fn ceiling_of(effect: &Effect) -> u64 {
-    Cursor::of(&effect.letter()).ceiling(effect.progress.attempts)
+    Cursor::of(&effect.sent_message()).ceiling(effect.progress.attempts)
 }
 
 /// Removes an effect. The next cursor of its key begins at `position` or above (J2).
@@ -228,7 +229,7 @@ pub(crate) fn advancing(
     effect: &Effect,
     delivered: Delivered,
 ) -> Moves {
-    let message = effect.letter();
+    let message = effect.sent_message();
     let mut cursor = Cursor::of(&message);
     cursor.advance(delivered);
 
@@ -257,7 +258,7 @@ pub(crate) fn skipping(
     messages: &MessageStore,
     effect: &Effect,
 ) -> Result<Option<Moves>, CallError> {
-    let message = effect.letter();
+    let message = effect.sent_message();
     let attempts = effect.progress.attempts;
     // Only a retry has a batch with a single change, which identifies the culprit.
     let reader =
@@ -292,7 +293,7 @@ pub(crate) fn needs_count(effect: &Effect, cursor: &Cursor) -> bool {
 
 /// Returns `None` if the effect is not one of this program's projections.
 pub(crate) fn reader_of(partition: &Partition, effect: &Effect) -> Option<Reader> {
-    let message = effect.letter();
+    let message = effect.sent_message();
     let kind = partition.records.kinds().get(split_id(message.from)?.0).ok()?;
     let info = *kind.projections.iter().find(|info| info.name == message.name)?;
     Some(Reader { id: message.from.to_owned(), info, cursor: Cursor::of(&message) })
@@ -313,7 +314,7 @@ pub(crate) fn log_abandoned(
     let mut capacity = usize::MAX;
     let mut entry = partition.records.begin_entry(&mut capacity);
     for effect in effects {
-        let DurableMessage { name, from, .. } = effect.letter();
+        let DurableMessage { name, from, .. } = effect.sent_message();
         remove(messages, effect, ceiling_of(effect), &mut moves);
         let row = partition.records.table().item(MARKS, &Registration::key_of(name))?;
         let is_expired = |it: Registration| it.removed_at.is_some() && it.missed_deletions_since.is_some();
@@ -335,7 +336,7 @@ pub(crate) fn refresh(messages: &MessageStore, moves: &mut Moves) {
         };
         let ledger = messages.shared.effects();
         let Some(present) = ledger.get(*number) else { return false };
-        *bytes = DurableMessage { cause: planned.cause, ..present.letter() }.encode();
+        *bytes = DurableMessage { cause: planned.cause, ..present.sent_message() }.encode();
         true
     });
 }

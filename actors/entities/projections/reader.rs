@@ -29,7 +29,7 @@ impl Reader {
     fn all(messages: &SharedMessages, kind: &EntityKind, id: &str) -> Vec<Self> {
         let ledger = messages.effects();
         let reader = |info: &ProjectionInfo| {
-            let cursor = Cursor::of(&ledger.first_of(id, info.name)?.letter());
+            let cursor = Cursor::of(&ledger.first_of(id, info.name)?.sent_message());
             Some(Self { id: id.to_owned(), info: *info, cursor })
         };
         kind.projections.iter().filter_map(reader).collect()

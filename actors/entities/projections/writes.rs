@@ -27,7 +27,6 @@ use tumen_core::table::collections::{self, ItemChanges};
 use super::cursors::{self, Follower};
 use super::rebuild::Rounds;
 use crate::alarm::Alarm;
-use crate::calls::state_machine::DurableLog;
 use crate::entities::messages::store::{MOVED_AT_ONCE, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::per_node::PerNode;
@@ -128,13 +127,10 @@ impl Projections {
         self.follow(partition, registration, info);
     }
 
-    /// Registers the new projections, once the cluster allows them. All finished handlers must be logged first, because
+    /// Registers the new projections. All finished handlers must be logged first, because
     /// they didn't take these projections into account.
     fn add_new(&mut self, partition: &Partition) {
-        if self.new.is_empty()
-            || !partition.log.has_tables()
-            || !partition.router.routing_table().allows_projections()
-        {
+        if self.new.is_empty() {
             return;
         }
         let fence = partition.slot.fence();
@@ -306,7 +302,7 @@ impl Projections {
         partition: &Partition,
         messages: &mut MessageStore,
     ) -> Result<(), CallError> {
-        let is_cursor = |effect: &&Effect| is_projection(effect.letter().name);
+        let is_cursor = |effect: &&Effect| is_projection(effect.sent_message().name);
         let all: Vec<Effect> =
             messages.shared.effects().after(None, None).filter(is_cursor).cloned().collect();
         for effects in all.chunks(MOVED_AT_ONCE) {

@@ -13,9 +13,9 @@ use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::entities::handlers::activations::Activations;
 use crate::entities::handlers::concurrency::Lanes;
 use crate::entities::partition::Partition;
-use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::reads::{Finished, Reads};
 use crate::entities::partition::reminder_windows::Fetched;
+use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::partition::suspects::Suspects;
 use crate::table::Reader;
 
@@ -42,7 +42,7 @@ pub(crate) struct Schedule {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Check {
     at: Instant,
-    place: ActivationPlace,
+    slot: ActivationSlot,
 }
 
 /// Entities whose reminders were set by a wall clock that was ahead of the present one.
@@ -75,24 +75,19 @@ impl Schedule {
     }
 
     /// Sets when the host next checks an entity.
-    pub(crate) fn set_check(
-        &mut self,
-        active: &mut Activations,
-        place: ActivationPlace,
-        at: Option<Instant>,
-    ) {
-        if let Some(previous) = std::mem::replace(&mut active[place].check_at, at) {
-            self.checks.remove(&Check { at: previous, place });
+    pub(crate) fn set_check(&mut self, active: &mut Activations, slot: ActivationSlot, at: Option<Instant>) {
+        if let Some(previous) = std::mem::replace(&mut active[slot].check_at, at) {
+            self.checks.remove(&Check { at: previous, slot });
         }
-        self.checks.extend(at.map(|at| Check { at, place }));
+        self.checks.extend(at.map(|at| Check { at, slot }));
     }
 
-    pub(crate) fn due_checks(&self, now: Instant) -> Vec<ActivationPlace> {
+    pub(crate) fn due_checks(&self, now: Instant) -> Vec<ActivationSlot> {
         self.checks
             .iter()
             .take_while(|check| check.at <= now)
             .take(DUE_AT_ONCE)
-            .map(|check| check.place)
+            .map(|check| check.slot)
             .collect()
     }
 

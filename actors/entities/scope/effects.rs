@@ -1,13 +1,12 @@
 //! The effects that a running handler starts and cancels. They enter the inbox of its own partition.
 
 use bytes::Bytes;
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::{
     Cancellation, EffectProgress, Emission, History, STARTER_DELETED, id_of,
 };
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
-use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
+use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, runtime_rejection};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
@@ -30,9 +29,8 @@ impl EntityScope {
     /// Prepares for the result of an effect, and returns the incarnation to which it belongs.
     ///
     /// # Errors
-    /// The entity's own backlog is full, or the cluster's format doesn't support sent messages.
+    /// The entity's own backlog is full.
     pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
-        self.check_format()?;
         // The result enters the entity's inbox without a check, so the limit has to apply here.
         if self
             .outgoing
@@ -50,13 +48,12 @@ impl EntityScope {
     ///
     /// # Errors
     /// It exceeds a limit, or the entity's share. It was not added.
-    pub fn start_effect(&mut self, posted: &Posted<'_>, history: History) -> Result<(), CallError> {
-        self.check_format()?;
-        let progress = EffectProgress { history, ..EffectProgress::default() }.encode();
+    pub fn start_effect(&mut self, posted: &Posted<'_>) -> Result<(), CallError> {
+        let progress = EffectProgress { history: History::Complete, ..EffectProgress::default() }.encode();
         let trace = call_chain::current_trace();
         let (_, message) = seal(posted, None, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
 
-        let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
+        let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.sent_messages.len()) + 1;
         let len = self.outgoing.produced_len() + message.len();
         if !self.outgoing.messages.effects().has_capacity(&self.id, posted.name, count, len) {
             return Err(RejectReason::BacklogFull.error(format!(
@@ -83,7 +80,7 @@ impl EntityScope {
         let claim = self.outgoing.produced.get_or_insert_default().claim.get_or_insert_default();
         let claimed = self.outgoing.messages.effects().claim(&cancellation, claim);
 
-        let stored = claimed.iter().map(|effect| (effect.letter().to, effect.progress.may_have_run()));
+        let stored = claimed.iter().map(|effect| (effect.sent_message().to, effect.progress.may_have_run()));
         let new = self.new_effects().filter(|it| cancellation.covers(it)).map(|it| (it.to, false));
         let cancelled: Vec<_> = stored
             .chain(new)
@@ -105,7 +102,7 @@ impl EntityScope {
         let Emission { from, incarnation, kept, event } =
             codec::decode_body(body).map_err(|_| malformed())?;
         if self.outgoing.messages.effects().running(from).is_none() {
-            return Err(refused("this attempt of the effect was replaced; nothing was emitted"));
+            return Err(runtime_rejection("this attempt of the effect was replaced; nothing was emitted"));
         }
         if incarnation.is_some() && incarnation != self.incarnation().map(|present| present.to_string()) {
             return Err(invalid(STARTER_DELETED));
@@ -119,15 +116,11 @@ impl EntityScope {
     }
 
     fn new_effects(&self) -> impl DoubleEndedIterator<Item = DurableMessage<'_>> {
-        let messages = self.outgoing.produced.iter().flat_map(|produced| &produced.letters);
+        let messages = self.outgoing.produced.iter().flat_map(|produced| &produced.sent_messages);
         let effects = messages
             .filter(|(location, _)| *location == MessageLocation::Inbox)
             .filter_map(|(_, bytes)| DurableMessage::decode(bytes));
         effects.filter(|message| Cancellation::of(message).is_none())
-    }
-
-    fn check_format(&self) -> Result<(), CallError> {
-        if self.log.has_tables() { Ok(()) } else { Err(refused(needs_upgrade("an effect"))) }
     }
 }
 

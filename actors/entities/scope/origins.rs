@@ -13,7 +13,7 @@ impl EntityScope {
     /// Records that the present handler has set the reminder with this stored name. `subject` returns a fingerprint of the
     /// reminder's purpose.
     pub fn record_reminder(&mut self, name: &str, subject: &dyn Fn() -> Option<u64>) {
-        let origin = self.outgoing.origin.as_mut().filter(|_| self.log.has_tables());
+        let origin = self.outgoing.origin.as_mut();
         let item =
             origin.and_then(|origin| Some(origin.next_reminder(subject()?, self.reminders.get(name)?)));
         let row = match item {

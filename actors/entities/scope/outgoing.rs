@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::Ledger;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Posted;
@@ -15,7 +14,7 @@ use tumen_core::entities::messages::{
     DelayedShares, DurableMessage, Fill, MESSAGE_LEN_MAX, MessageLocation, Outbox, SENT_AT_ONCE_MAX,
 };
 use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
-use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
+use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 use tumen_core::trace_context::TraceContext;
@@ -116,7 +115,7 @@ pub struct Outgoing {
 
 #[derive(Debug, Default)]
 pub(crate) struct Produced {
-    pub(crate) letters: Vec<(MessageLocation, Bytes)>,
+    pub(crate) sent_messages: Vec<(MessageLocation, Bytes)>,
     pub(crate) events: Vec<Bytes>,
     /// Number of events that the entity keeps.
     pub(crate) events_kept: u32,
@@ -175,7 +174,7 @@ impl Outgoing {
     /// Checks that the node has memory for a message. A message that only forwards the message being handled needs no
     /// extra memory.
     pub(super) fn check_budget(&self, sender: &str, name: &str) -> Result<(), CallError> {
-        let is_first = self.produced.as_ref().is_none_or(|produced| produced.letters.is_empty());
+        let is_first = self.produced.as_ref().is_none_or(|produced| produced.sent_messages.is_empty());
         if is_first && self.taken.is_some_and(|taken| taken == stable_hash(name.as_bytes())) {
             return Ok(());
         }
@@ -202,10 +201,10 @@ impl Outgoing {
         location: MessageLocation,
         message: Bytes,
     ) -> Result<(), CallError> {
-        if self.produced.as_ref().is_some_and(|produced| produced.letters.len() >= SENT_AT_ONCE_MAX) {
+        if self.produced.as_ref().is_some_and(|produced| produced.sent_messages.len() >= SENT_AT_ONCE_MAX) {
             return Err(too_much());
         }
-        self.reserve(message.len())?.letters.push((location, message));
+        self.reserve(message.len())?.sent_messages.push((location, message));
         Ok(())
     }
 }
@@ -229,9 +228,6 @@ impl EntityScope {
         posted: &Posted<'_>,
         parameters: &dyn Fn() -> Option<u64>,
     ) -> Result<(), CallError> {
-        if !self.log.has_tables() {
-            return Err(refused(needs_upgrade("sending a message")));
-        }
         if posted.delay.is_zero()
             && self.outgoing.messages.outbox().fill(target, posted.to) > self.outgoing.allowed()
         {
@@ -277,9 +273,6 @@ impl EntityScope {
     /// The event exceeds a limit. It was not added.
     pub fn emit(&mut self, event: Bytes, kept: u32) -> Result<(), CallError> {
         let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.events.len());
-        if !self.log.has_tables() {
-            return Err(refused(needs_upgrade("emitting an event")));
-        }
         let reason = if event.len() > EVENT_LEN_MAX {
             format!(
                 "an event has at most {EVENT_LEN_MAX} bytes, this one has {}; nothing changed",

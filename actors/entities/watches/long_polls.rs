@@ -1,4 +1,4 @@
-//! Serves readers of events that have no [subscription](super::waits), as in a cluster with older nodes. A request for
+//! Serves readers of events that have no [subscription](super::waits), because their node has too many. A request for
 //! events that don't exist yet waits here for a few seconds.
 
 use std::time::Duration;

@@ -200,8 +200,7 @@ impl Waits {
                     response => response.and_then(Result::transpose),
                 },
             };
-            // Every node that uses subscriptions can read tagged fields.
-            let response = response.map(|reply| reply.map_err(|error| error.for_peer(true)));
+            let response = response.map(|reply| reply.map_err(CallError::for_peer));
 
             let waits: Vec<_> = group.waits.iter().copied().collect();
             for of_line in waits.chunk_by(|one, other| one.0 == other.0) {

@@ -89,8 +89,7 @@ impl Names {
         Box::pin(self.parts.children.relocate(name, within))
     }
 
-    /// Gracefully restarts a child with a new specification. The child keeps its records. Requires
-    /// [`Self::is_upgraded`].
+    /// Gracefully restarts a child with a new specification. The child keeps its records.
     ///
     /// # Errors
     /// The directory was unreachable, or the present instance did not end in time.
@@ -101,11 +100,6 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
         Box::pin(self.parts.children.respecify(name, spec, Deadline::after(within).instant()))
-    }
-
-    /// Returns whether all members know saved state, named arguments and declarations.
-    pub fn is_upgraded(&self) -> bool {
-        self.parts.children.is_upgraded()
     }
 
     /// Returns the part that moves children.
@@ -153,13 +147,5 @@ impl Names {
     /// If a child requires labels and no member accepts it, returns a readable description of the node that it needs.
     pub fn missing_labels(&self, spec: &Specification) -> Option<String> {
         self.parts.children.missing_labels(spec)
-    }
-
-    /// Checks that all members would respect a child's labels and zone.
-    ///
-    /// # Errors
-    /// The child has labels or a zone, and a member's version doesn't support them.
-    pub fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
-        self.parts.children.check_needs(spec)
     }
 }

@@ -163,7 +163,7 @@ pub enum FactoryError {
     /// The factory failed, for this reason.
     Failed(String),
     /// The factory has passed on a rejection by tumen, which may not recur on a later attempt.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Factory for the children of one kind.

@@ -2,7 +2,7 @@
 
 use ractor::ActorRef;
 use tumen_core::SortedMap;
-use tumen_core::names::children::commands::{ChildTrouble, StartCommands};
+use tumen_core::names::children::commands::{ChildProblem, StartCommands};
 use tumen_core::names::registry::directory::Change;
 use tumen_core::names::{Directory, Name, Reason};
 
@@ -11,27 +11,27 @@ use super::supervision_link::DirectoryAgentMsg;
 use crate::supervision::{ActorTracker, Count, Reported};
 
 /// Dropping this value withdraws its reports. The directory's next primary makes its own.
-pub(crate) struct ChildTroubles {
+pub(crate) struct ChildProblems {
     actor_tracker: ActorTracker,
     agent: ActorRef<DirectoryAgentMsg>,
     reported: SortedMap<Name, Reported>,
 }
 
-impl ChildTroubles {
+impl ChildProblems {
     pub(crate) const fn new(actor_tracker: ActorTracker, agent: ActorRef<DirectoryAgentMsg>) -> Self {
         Self { actor_tracker, agent, reported: SortedMap::new() }
     }
 
     /// Makes the reports match the state machine.
     pub(crate) fn update(&mut self, commands: &mut StartCommands, directory: &Directory) {
-        for name in commands.take_changed_troubles() {
-            let Some(ChildTrouble { spec, trouble, detail, can_restart }) =
-                commands.trouble_of(directory, &name)
+        for name in commands.take_changed_problems() {
+            let Some(ChildProblem { spec, trouble: problem, detail, can_restart }) =
+                commands.problem_of(directory, &name)
             else {
                 self.reported.remove(&name);
                 continue;
             };
-            let mut reported = self.actor_tracker.report(actor_name(&name, &spec), trouble, detail);
+            let mut reported = self.actor_tracker.report(actor_name(&name, &spec), problem, detail);
             if can_restart {
                 let agent = self.agent.clone();
                 let name = name.clone();
@@ -54,7 +54,7 @@ impl ChildTroubles {
             } => (name, claim_number, Count::Restart),
             Change::Released { name, claim_number, reason: Reason::GivenUp(reason) } => {
                 tracing::error!(%name, error = reason, "child permanently failed, it does not run until it is started again");
-                (name, claim_number, Count::GiveUp)
+                (name, claim_number, Count::PermanentFailure)
             }
             _ => return,
         };

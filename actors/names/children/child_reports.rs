@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::Name;
 use tumen_core::names::children::running_children::NodeReport;
@@ -32,8 +31,7 @@ impl ReportSender<'_> {
         let table = self.context.router.routing_table();
         for (directory, reports) in reports {
             if let Ok(located) = table.primary_of(directory) {
-                let reports =
-                    self.adapt(reports, located.primary).into_iter().map(|report| (directory, report));
+                let reports = self.with_pauses(reports).into_iter().map(|report| (directory, report));
                 by_node.entry(located.primary.clone()).or_default().extend(reports);
             }
         }
@@ -60,18 +58,8 @@ impl ReportSender<'_> {
         }
     }
 
-    fn adapt(&self, mut reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
-        let snapshot = self.context.link.snapshots.newest();
-        let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(primary.node.as_str()));
-        if member.is_none_or(|member| !member.info.has(Feature::RefusedEnds)) {
-            reports = reports.into_iter().map(NodeReport::without_refused_end).collect();
-        }
-        if member.is_none_or(|member| !member.info.has(Feature::TaggedFields)) {
-            reports = reports.into_iter().map(NodeReport::without_rejection).collect();
-        }
-        if member.is_none_or(|member| !member.info.has(Feature::Supervision)) {
-            return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();
-        }
+    /// Puts the kinds' restart delays before reports that may cause a restart.
+    fn with_pauses(&self, reports: Vec<NodeReport>) -> Vec<NodeReport> {
         if !reports.iter().any(|it| {
             matches!(
                 it,

@@ -18,7 +18,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::MonotonicTime;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::labels::NodeTraits;
 use tumen_core::cluster::membership::member::child_kinds_of;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -30,7 +29,7 @@ use tumen_core::names::children::running_children::CommandBatch;
 use tumen_core::names::registry::directory::Change;
 use tumen_core::partitions::fence::Fence;
 
-use super::child_problems::ChildTroubles;
+use super::child_problems::ChildProblems;
 use super::handovers::Handovers;
 use super::roll_call::RollCall;
 use super::supervision_link::{DirectoryAgentMsg, SupervisionLink, SupervisionMessage};
@@ -94,7 +93,7 @@ pub struct DirectoryAgentState {
     active: Option<Active>,
     queued_steps: StepQueue,
     alarm: Alarm,
-    troubles: ChildTroubles,
+    problems: ChildProblems,
     _opening: AbortOnDropHandle<()>,
 }
 
@@ -154,7 +153,7 @@ impl DirectoryAgent {
         actions: Vec<Action>,
     ) {
         if let Some(Active { commands, directory }) = &mut state.active {
-            state.troubles.update(commands, directory);
+            state.problems.update(commands, directory);
         }
 
         let mut changes = Vec::new();
@@ -267,7 +266,6 @@ pub(crate) fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
             traits: NodeTraits::from(&member.info),
             serves: member.status.may_serve(),
             accepts_children: member.status.may_lead(),
-            moves_children: member.info.has(Feature::Mover),
             unbalanced_kinds: member.info.unbalanced_kinds(),
         }
     });
@@ -289,7 +287,7 @@ impl Actor for DirectoryAgent {
         let mut positions = positions.ok_or("no such directory")?;
         let fence = self.fence;
         let alarm = Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake);
-        let troubles = ChildTroubles::new(self.context.lease_guard.actor_tracker().clone(), myself.clone());
+        let problems = ChildProblems::new(self.context.lease_guard.actor_tracker().clone(), myself.clone());
 
         let roll_call = self.context.roll_call.clone();
         let table = self.context.table.clone();
@@ -310,7 +308,7 @@ impl Actor for DirectoryAgent {
             active: None,
             queued_steps: Arc::default(),
             alarm,
-            troubles,
+            problems,
             _opening: AbortOnDropHandle::new(opening),
         })
     }
@@ -344,7 +342,7 @@ impl Actor for DirectoryAgent {
                 for step in take_steps(&myself, &state.queued_steps) {
                     self.context.table.counters().count_restarts(&step);
                     for change in &step.changes {
-                        state.troubles.count(directory, change);
+                        state.problems.count(directory, change);
                         directory.apply(change);
                         commands.record_applied(now, directory, change);
                     }
@@ -353,7 +351,7 @@ impl Actor for DirectoryAgent {
             }
             DirectoryAgentMsg::StepsMissed => {
                 state.active = None;
-                state.troubles.clear();
+                state.problems.clear();
                 drop(myself.cast(DirectoryAgentMsg::Begin));
                 Vec::new()
             }

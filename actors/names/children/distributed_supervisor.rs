@@ -427,11 +427,11 @@ impl DistributedSupervisor {
         };
         let running = self.remove_instance(state, instance, reason);
 
-        let InstanceOutcome { handover_state, is_restarted, is_refused, .. } =
+        let InstanceOutcome { handover_state, is_restarted, is_rejected, .. } =
             running.map(|it| it.take_outcome()).unwrap_or_default();
         let actions = self.with_children(|children| match exit {
             _ if is_restarted => children.handle_restarted(instance, handover_state),
-            Exit::Failed(cause) if is_refused => children.handle_refused(instance, cause, handover_state),
+            Exit::Failed(cause) if is_rejected => children.handle_rejected(instance, cause, handover_state),
             // Even empty data is reported. An older primary would otherwise keep the data of an earlier move.
             exit => children.handle_ended(instance, exit, Some(handover_state)),
         });

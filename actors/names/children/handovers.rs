@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::handover::{HANDOVER_LEN_MAX, Record, key_of};
 use tumen_core::names::registry::directory::VALUE_LEN_MAX;
 use tumen_core::names::{FencingToken, Name};
@@ -130,11 +129,6 @@ impl Handovers {
         within: Duration,
     ) -> Result<(), String> {
         let len = bytes.len();
-        if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::OptionalMoves)) {
-            return Err(format!(
-                "`on_handover` returned {len} bytes, and the limit is {VALUE_LEN_MAX} until all nodes are upgraded"
-            ));
-        }
 
         // The command to stop may arrive before its log entry, but the instance has seen its own claim.
         let node = self.peers.me.clone();
@@ -196,10 +190,6 @@ impl Handovers {
     }
 
     fn report_loss(&self, actor: &ActorName, reason: &str) {
-        // An older node drops a whole report if it doesn't know one of the problems in it.
-        if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::KeptState)) {
-            return;
-        }
         let reported = self.actor_tracker.report(actor.clone(), Trouble::StateDropped, reason);
         task::spawn(async move {
             sleep(LOSS_COUNTS_FOR).await;

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::children::commands::MemberFacts;
@@ -49,8 +48,6 @@ const RESTORE_CHECK_EVERY: Duration = Duration::from_millis(500);
 const STEP_FOR: Duration = Duration::from_secs(2);
 /// Timeout for that first move. Busy children may decline it.
 const FIRST_MOVE_WITHIN: Duration = Duration::from_secs(8);
-/// Number of moves in one such step for primaries with older versions, which don't accept move orders.
-const OLDER_MOVES_MAX: usize = 25;
 
 /// The mover of one node. Cheap to clone.
 #[derive(Clone)]
@@ -106,7 +103,7 @@ impl Mover {
     pub fn balance(&self) -> Balance {
         let Some(snapshot) = self.link.snapshots.newest() else { return Balance::default() };
         let members = member_facts(&snapshot);
-        let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
+        let children = pin_unmovable_shards(&snapshot, self.table.child_facts(|_| true));
 
         let mut counts = BTreeMap::new();
         for member in &members {
@@ -128,7 +125,7 @@ impl Mover {
     pub async fn take_rebalance_step(&self) -> MoveResults {
         let Some(snapshot) = self.link.snapshots.newest() else { return MoveResults::default() };
         let members = member_facts(&snapshot);
-        let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
+        let children = pin_unmovable_shards(&snapshot, self.table.child_facts(|_| true));
         let mut moves = self
             .plan_idle_first(children, &|all| planner::plan_around(&members, all, Goal::Even, &self.pins()))
             .await;
@@ -139,23 +136,10 @@ impl Mover {
             return MoveResults { down, lossy, ..MoveResults::default() };
         }
 
-        let (mut moves, older): (Vec<_>, Vec<_>) =
-            moves.into_iter().partition(|planned| takes_orders(&snapshot, &planned.order.name));
-        let older = &older[..older.len().min(OLDER_MOVES_MAX)];
-        moves
-            .extend(older.iter().cloned().map(|it| Move { order: MoveOrder { to: None, ..it.order }, ..it }));
-
         let mut until = Instant::now() + FIRST_MOVE_WITHIN;
-        let mut requests: Vec<&Name> = older.iter().map(|planned| &planned.order.name).collect();
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
-            for order in self.tick(&mut pace, None).await {
-                // Send each request only once, because a duplicate would move the child again. `Pace` notices if a
-                // request has failed.
-                if let Some(at) = requests.iter().position(|name| **name == order.name) {
-                    drop(self.children.relocate(requests.swap_remove(at), STEP_FOR).await);
-                }
-            }
+            self.tick(&mut pace, None).await;
             if pace.outcome().moved > 0 {
                 until = until.min(Instant::now() + STEP_FOR);
             }
@@ -199,7 +183,7 @@ impl Mover {
     pub async fn swap_shard(&self, name: &Name) -> Result<bool, &'static str> {
         let snapshot = self.link.snapshots.newest().ok_or("this node is in no cluster")?;
         if !takes_orders(&snapshot, name) {
-            return Err("its name directory has no primary with tumen 0.1.9 or later; retry when it has one");
+            return Err("its name directory has no primary; retry when it has one");
         }
         if self.restore_pause.blocks_timers() {
             return Err("a restore is under way; retry after it");
@@ -208,7 +192,7 @@ impl Mover {
         if before.as_ref().is_none_or(|(_, status)| status.holder().is_none()) {
             return Err("it does not run at present; retry when it does");
         }
-        let shards = pin_older_sets(&snapshot, self.table.shard_facts());
+        let shards = pin_unmovable_shards(&snapshot, self.table.shard_facts());
         let mut moves = planner::plan_swap(&member_facts(&snapshot), &shards, name, &self.pins())
             .ok_or("no other node can take it while the sets stay balanced; add a node, or drain this one")?;
         // Force all moves, because rebalancing would undo a half-finished swap.
@@ -236,14 +220,11 @@ impl Mover {
 
         // The balancer is a directory's primary instead of the leader, because such a node has a mover as soon as any
         // directory relies on one.
-        let mut primaries = directories()
+        let primaries = directories()
             .filter_map(|id| primary_for_orders(&snapshot, id))
             .filter(|it| it.status.may_lead());
-        // Pick the oldest node, which knows best which members have stayed. Older versions expect the first primary.
-        let balancer = match snapshot.all_have(Feature::OptionalMoves) {
-            true => primaries.min_by_key(|it| it.id().boot),
-            false => primaries.next(),
-        };
+        // Pick the oldest node, which knows best which members have stayed.
+        let balancer = primaries.min_by_key(|it| it.id().boot);
         let is_balancer = balancer.is_some_and(|it| it.id() == me);
         let has_silent = snapshot.servers().any(|it| snapshot.is_silent(it));
         if !is_balancer || has_silent {
@@ -261,7 +242,7 @@ impl Mover {
         }
     }
 
-    /// Leaves out the directories on nodes of older versions, which move their children themselves.
+    /// Leaves out the directories that have no primary.
     fn plan(&self, members: &[MemberFacts], children: &[ChildFacts], goal: Goal) -> Vec<Move> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
         let open: Vec<_> = directories().filter(|id| primary_for_orders(&snapshot, *id).is_some()).collect();
@@ -317,9 +298,8 @@ fn takes_orders(snapshot: &Snapshot, name: &Name) -> bool {
     primary_for_orders(snapshot, directory_of(name)).is_some()
 }
 
-/// Pins the shards whose directory's primary has an older version, because that version breaks ties between placements
-/// differently.
-fn pin_older_sets(snapshot: &Snapshot, mut children: Vec<ChildFacts>) -> Vec<ChildFacts> {
+/// Pins the shards whose directory has no primary, because nobody would take an order to move them.
+fn pin_unmovable_shards(snapshot: &Snapshot, mut children: Vec<ChildFacts>) -> Vec<ChildFacts> {
     for child in &mut children {
         child.is_pinned |= shards::parse(&child.name).is_some() && !takes_orders(snapshot, &child.name);
     }

@@ -7,10 +7,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
-use tumen_core::names::Arguments;
 use tumen_core::names::children::commands::{fitting_hosts, missing_labels};
 use tumen_core::names::children::permanently_failed;
 use tumen_core::names::children::specification::is_same_child;
@@ -72,7 +70,7 @@ impl Children {
         let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
         let spec = match stored.filter(|stored| is_same_child(stored, &spec)) {
             Some(stored) => stored,
-            None => self.for_all_members(spec)?,
+            None => Arc::new(spec),
         };
         let request = if self.missing_labels(&spec).is_some() {
             // By the time a node with the labels joins, no caller is waiting, so a failed first start must not
@@ -120,13 +118,12 @@ impl Children {
         spec: Specification,
         within: Duration,
     ) -> Result<(), NameFailure> {
-        let request = keep_running_request(
-            &self.snapshots,
-            self.me.clone(),
-            name.clone(),
-            self.for_all_members(spec)?,
-            Bytes::new(),
-        );
+        let request = Request::KeepRunning {
+            name: name.clone(),
+            spec: Arc::new(spec),
+            value: Bytes::new(),
+            from: self.me.clone(),
+        };
         self.directories.send(&request, Instant::now() + within).await.map(drop)
     }
 
@@ -137,7 +134,6 @@ impl Children {
         spec: &Specification,
         deadline: Instant,
     ) -> Result<(), NameFailure> {
-        self.check_needs(spec)?;
         let request =
             Request::Respecify { name: name.clone(), spec: Arc::new(spec.clone()), from: self.me.clone() };
         let mut watch = self.table.watch(name);
@@ -155,37 +151,6 @@ impl Children {
             pause = RESPECIFY_PAUSES.next(pause);
         }
         Ok(())
-    }
-
-    /// Returns whether all members know saved state, named arguments and declarations.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Singletons))
-    }
-
-    /// Encodes a specification so that all members can read it. An older node recognises a child only by the exact
-    /// bytes that it would write itself.
-    fn for_all_members(&self, mut spec: Specification) -> Result<Arc<Specification>, NameFailure> {
-        self.check_needs(&spec)?;
-        if !self.is_upgraded() {
-            spec.args = Bytes::copy_from_slice(Arguments::read(&spec.args).positional);
-        }
-        Ok(Arc::new(spec))
-    }
-
-    /// Rejects labels and zones while the cluster has an older node, which would ignore them as a directory's primary.
-    pub(crate) fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
-        if spec.needs().is_empty() {
-            return Ok(());
-        }
-        let Some(snapshot) = self.snapshots.newest() else { return Ok(()) };
-        let Some(older) = snapshot.members.iter().find(|member| !member.info.has(Feature::Shards)) else {
-            return Ok(());
-        };
-        Err(NameFailure::StartFailed(format!(
-            "labels and preferred zones need tumen 0.1.8 on all nodes, and {} has an older version; nothing changed; \
-             retry after the upgrade",
-            older.name()
-        )))
     }
 
     /// If a child requires labels and no member accepts it, returns a readable description of the node that it needs.
@@ -287,21 +252,5 @@ fn check_ended(watch: &NameWatch, since: Option<FencingToken>, restart: Restart)
             let reason = "the child has ended, and this node has missed whether it had started";
             Err(CallError::WorkerFailed(reason.into()).into())
         }
-    }
-}
-
-/// Returns the request for a child that is kept even if its first start fails. While a member has an older version, it is an
-/// ordinary start.
-pub(crate) fn keep_running_request(
-    snapshots: &Snapshots,
-    from: NodeBoot,
-    name: Name,
-    spec: Arc<Specification>,
-    value: Bytes,
-) -> Request {
-    if snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Supervision)) {
-        Request::KeepRunning { name, spec, value, from }
-    } else {
-        Request::Start { name, spec, value }
     }
 }

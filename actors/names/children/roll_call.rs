@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::registry::era::{self, Era};
@@ -40,9 +39,7 @@ impl RollCall {
         tracing::info!(%directory, "directory may have lost entries, its children start once their previous instances have stopped");
         let mut responses = Vec::new();
         for member in snapshot.servers() {
-            if member.info.has(Feature::Singletons) {
-                responses.push(self.ask(member.id(), fence, era));
-            }
+            responses.push(self.ask(member.id(), fence, era));
         }
         let vacated = task::join_all(responses).await.into_iter().flatten().collect();
 

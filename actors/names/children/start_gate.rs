@@ -37,10 +37,10 @@ pub(crate) struct StartGate(Arc<Mutex<SortedMap<Kind, Starts>>>);
 
 impl StartGate {
     /// Waits until a child may start. The child keeps its slot until the returned guard is dropped.
-    pub(crate) async fn enter(self, kind: Kind, limit: usize, child: ActorLabel) -> Place {
+    pub(crate) async fn enter(self, kind: Kind, limit: usize, child: ActorLabel) -> StartSlot {
         let (admit, admitted) = oneshot::channel();
         let ticket = self.0.lock().entry(kind.clone()).or_default().add(limit, child.clone(), admit);
-        let place = Place { gate: self, kind, child, ticket };
+        let place = StartSlot { gate: self, kind, child, ticket };
         let _ = admitted.await;
         place
     }
@@ -72,14 +72,14 @@ impl StartGate {
 }
 
 /// One start's slot, first in the queue and then among the running starts.
-pub(crate) struct Place {
+pub(crate) struct StartSlot {
     gate: StartGate,
     kind: Kind,
     child: ActorLabel,
     ticket: u64,
 }
 
-impl Drop for Place {
+impl Drop for StartSlot {
     fn drop(&mut self) {
         let mut kinds = self.gate.0.lock();
         let Some(starts) = kinds.get_mut(&self.kind) else { return };

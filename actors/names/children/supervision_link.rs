@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -63,11 +62,11 @@ pub(crate) enum SupervisionMessage {
         /// Reports for each directory.
         reports: Vec<(PartitionId, Vec<NodeReport>)>,
     },
-    /// A mover's orders for one directory. Needs `Feature::Mover`.
+    /// A mover's orders for one directory.
     Moves { cluster: ClusterId, directory: PartitionId, orders: Vec<MoveOrder> },
     /// Somebody waits for a child that the receiver is to start. Needs `Mark::LimitsStarts`.
     Awaited { name: Name, urgency: Urgency },
-    /// A mover's optional moves for children of the receiver. Needs `Feature::OptionalMoves`.
+    /// A mover's optional moves for children of the receiver.
     Offers { cluster: ClusterId, orders: Vec<MoveOrder> },
 }
 
@@ -278,7 +277,17 @@ impl Serve for SupervisionLink {
     }
 }
 
-/// Returns the primary of a directory, if its version takes orders.
+/// Returns the primary of a directory.
 pub(crate) fn primary_for_orders(snapshot: &Snapshot, directory: PartitionId) -> Option<&Member> {
-    snapshot.primary(snapshot.assignment(directory)?).filter(|primary| primary.info.has(Feature::Mover))
+    snapshot.primary(snapshot.assignment(directory)?)
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<SupervisionMessage>("children_supervision_link::SupervisionMessage");
+    }
 }

@@ -11,9 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
-use tumen_core::cluster::feature::Feature;
-use tumen_core::ids::NodeName;
-use tumen_core::names::children::ending::{self, Cause};
+use tumen_core::names::children::ending::Cause;
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::{
     Action, ClaimStage, DEPTH_MAX, Forest, Link, Phase, Record, Rules, TreeCommand,
@@ -59,9 +57,6 @@ pub struct WantedChild {
 /// Reason why an owned child was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum TreeFailure {
-    /// These members don't support trees, or can't keep the child's state. Nothing changed.
-    #[error("members run an older version")]
-    OlderNodes(Vec<NodeName>),
     /// The tree has reached its maximum depth.
     #[error("a child has at most {DEPTH_MAX} owners above it; nothing changed; start it higher in the tree")]
     TooDeep,
@@ -95,11 +90,6 @@ impl Trees {
         let link = self.link_to(owner, rules, deadline).await?;
 
         if self.table.claim(name).is_none() {
-            if wanted.spec.keeps_state
-                && let Some(older) = self.older_member()
-            {
-                return Err(TreeFailure::OlderNodes(vec![older]));
-            }
             match self.start_linked(wanted, link.clone(), deadline).await {
                 Err(TreeFailure::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))) => {}
                 started => return started,
@@ -129,20 +119,12 @@ impl Trees {
                 }
                 break;
             } else if present.owner == owner.name {
-                self.check_members()?;
                 // An instance that was replaced must not stop its successor's children.
                 self.directories.catch_up(directory_of(&owner.name), deadline).await?;
                 self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
-                if present.matches(&link)
-                    && (self.keeps_records(wanted) || self.member_that_drops(wanted).is_some())
-                {
+                if present.matches(&link) && self.keeps_records(wanted) {
                     self.children.respecify(name, &wanted.spec, deadline).await?;
                     break;
-                }
-                if present.owner_id == link.owner_id
-                    && let Some(older) = self.member_that_drops(wanted)
-                {
-                    return Err(TreeFailure::OlderNodes(vec![older]));
                 }
                 self.send(entry.order(self.replacement_for(wanted)), deadline).await?;
             } else if !self.table.forest(|forest| forest.is_orphan(name)) {
@@ -159,26 +141,8 @@ impl Trees {
     /// Returns how to stop an existing child whose name the owner needs for a new child. A different kind couldn't read
     /// the existing child's state.
     fn replacement_for(&self, WantedChild { name, spec, .. }: &WantedChild) -> Action {
-        if self.older_member().is_some() {
-            return Action::End;
-        }
         let has_other_kind = self.table.claim(name).is_some_and(|claim| claim.kind() != Some(&spec.kind));
         Action::Stop(if has_other_kind { Cause::Replaced } else { Cause::Suspended })
-    }
-
-    /// Returns a member whose older version would cause state to be deleted if a child were replaced by one of the same
-    /// kind.
-    fn member_that_drops(&self, WantedChild { name, spec, .. }: &WantedChild) -> Option<NodeName> {
-        let older = self.older_member()?;
-        let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
-        let has_state = self.table.has_state(name) || self.table.has_state_below(name);
-        (has_same_kind && has_state && self.children.is_upgraded()).then_some(older)
-    }
-
-    /// Returns a member that would delete the state of children whose owner is suspended.
-    pub fn older_member(&self) -> Option<NodeName> {
-        let snapshot = self.link.snapshots.newest()?;
-        ending::older_member(&snapshot).cloned()
     }
 
     /// Returns whether a child is merely restarted for a new specification, keeping its records. An owner without any
@@ -187,7 +151,7 @@ impl Trees {
     fn keeps_records(&self, WantedChild { name, spec, .. }: &WantedChild) -> bool {
         let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
         let has_state = self.table.saved_state(name).is_some() || self.has_saved_state_below(name);
-        has_same_kind && self.children.is_upgraded() && (has_state || self.descendants(name).is_empty())
+        has_same_kind && (has_state || self.descendants(name).is_empty())
     }
 
     /// Returns whether a running or suspended child below an owner has saved state.
@@ -226,15 +190,6 @@ impl Trees {
         Ok(self.table.owner_of(&instance.name))
     }
 
-    /// Checks that all members support trees.
-    ///
-    /// # Errors
-    /// [`TreeFailure::OlderNodes`].
-    pub fn check_members(&self) -> Result<(), TreeFailure> {
-        let older = self.link.snapshots.newest().map(|snapshot| snapshot.members_without(Feature::Trees));
-        older.filter(|older| !older.is_empty()).map_or(Ok(()), |older| Err(TreeFailure::OlderNodes(older)))
-    }
-
     /// Terminates a child permanently, and uses the remaining time to wait for its descendants.
     pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
@@ -257,11 +212,10 @@ impl Trees {
             return;
         }
 
-        let reaches_suspended = self.older_member().is_none();
         for (name, id) in below {
             let mut watch = self.table.watch(&name);
             while (self.table.tree_entry(&name).is_some_and(|it| Some(it.record.id) == id)
-                || (reaches_suspended && self.table.forest(|forest| forest.is_suspended(&name))))
+                || self.table.forest(|forest| forest.is_suspended(&name)))
                 && Instant::now() < deadline
             {
                 drop(timeout_at(deadline, watch.changed()).await);
@@ -279,7 +233,6 @@ impl Trees {
         link: Link,
         deadline: Instant,
     ) -> Result<(), TreeFailure> {
-        self.check_members()?;
         let WantedChild { name, spec, value } = wanted;
         let record = Some(Box::new(Record::new(name.clone(), random_u64(), Some(link))));
         let within = deadline.saturating_duration_since(Instant::now());
@@ -301,7 +254,6 @@ impl Trees {
 
         let claim = self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
         if self.table.tree_entry(&owner.name).is_none() {
-            self.check_members()?;
             self.send(enrolment(&owner.name, &claim), deadline).await?;
         }
         // The claim is checked after the record is read, so that the id is not that of a successor.
@@ -351,10 +303,9 @@ impl Trees {
         matches!(status, Some((_, ChildStatus::Stopping { moves: false, .. }))) || self.is_clearing(name)
     }
 
-    /// Returns whether an owner's termination is still spreading to its children. With an older member in the cluster,
-    /// it may never reach all of them.
+    /// Returns whether an owner's termination is still spreading to its children.
     fn is_clearing(&self, owner: &Name) -> bool {
-        self.table.forest(|forest| forest.is_clearing(owner)) && self.older_member().is_none()
+        self.table.forest(|forest| forest.is_clearing(owner))
     }
 
     /// Waits until the termination of a previous owner with this name has reached all its children.

@@ -33,10 +33,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::MonotonicTime;
 use tumen_core::call_chain::CallChain;
-use tumen_core::call_header::WITH_HEADER;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{Boot, NodeBoot};
 use tumen_core::names::children::shards::Target;
 use tumen_core::names::queue::{EnqueueError, QueuedMessage};
@@ -433,7 +430,7 @@ impl Messenger {
         match route {
             Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(in_flight, &holder, item),
             Some(MessageRoute::Queued(queue)) => self.enqueue(&queue, None, item),
-            None => item.refuse(name, EnqueueError::Closed, None),
+            None => item.reject(name, EnqueueError::Closed, None),
         }
     }
 
@@ -457,8 +454,7 @@ impl Messenger {
                 of_result.fail(err.into(), reason);
             }
         };
-        let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
-        self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
+        let parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
         self.send_actor(self.way_to(holder, true), holder, parcel, QueueStep::Send, Box::new(on_end));
         match receipt.accept(message) {
             Err(NameFailure::Call(err)) => Err(err.into()),
@@ -553,8 +549,7 @@ impl Messenger {
             return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.outcome.into_reply();
         }
 
-        let (mut message, mut body) = self.shared.router.with_chain(callers, message, body);
-        self.adapt_header(&holder.node, &mut message, &mut body);
+        let (message, body) = self.shared.router.with_chain(callers, message, body);
         if let Some(link) = self.shared.links.for_call(holder) {
             let (to, reply) = oneshot::channel();
             let parcel =
@@ -582,22 +577,6 @@ impl Messenger {
             Ok(reply) => delivery::decode(reply).into_reply(),
             Err(error) => Err(call_error_of(&error)),
         }
-    }
-
-    /// Converts a header to the form that the receiver can read. This happens for each attempt, because a child may
-    /// move to a node with an older version.
-    #[inline]
-    fn adapt_header(&self, to: &NodeBoot, message: &mut MessageId, body: &mut Bytes) {
-        if *message == WITH_HEADER && *to != self.shared.me && !self.reads_fields(to) {
-            old_header::rewrap(message, body);
-        }
-    }
-
-    fn reads_fields(&self, node: &NodeBoot) -> bool {
-        let Some(snapshot) = self.shared.supervision.snapshots.newest() else { return false };
-        snapshot
-            .member(node.node.as_str())
-            .is_some_and(|it| it.id() == node && it.info.has(Feature::TaggedFields))
     }
 
     fn with_id(&self, id: Option<CallId>, mut parcel: Parcel) -> Parcel {
@@ -690,34 +669,34 @@ impl Messenger {
             if let Some(in_flight) = in_flight {
                 in_flight.cancel();
             }
-            return item.refuse(name, EnqueueError::Full, None);
+            return item.reject(name, EnqueueError::Full, None);
         }
 
         let remaining = item.deadline.saturating_duration_since(Instant::now());
         let bytes = item.body.len();
         // Concurrent calls to a shard have no order, so none fails because it was overtaken.
         let out_of_order = item.idempotent || (item.shard.is_some() && !item.is_cast());
-        let keeps_place = item.keeps_place;
+        let keeps_slot = item.keeps_slot;
         let deadline = if item.is_cast() { MonotonicTime::MAX } else { self.shared.clock.now() + remaining };
-        match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, keeps_place, item }) {
+        match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, keeps_slot, item }) {
             EnqueueResult::Waits => {}
             EnqueueResult::NeedsTask => {
                 let task = run_queue(self.clone(), Arc::clone(queue));
                 task::spawn_on(&self.shared.runtime, task);
             }
-            EnqueueResult::Refused(item, EnqueueError::Closed, Some(CloseReason::Regrouped)) => {
+            EnqueueResult::Rejected(item, EnqueueError::Closed, Some(CloseReason::Regrouped)) => {
                 match &queue.set {
                     Some((set, _)) if out_of_order || !has_returned => {
                         let to = Recipient { name: set, shard: item.shard.map(|shard| shard.target) };
                         self.dispatch(set, self.route(to), *item);
                     }
-                    _ => item.refuse(name, EnqueueError::Overtaken, None),
+                    _ => item.reject(name, EnqueueError::Overtaken, None),
                 }
             }
-            EnqueueResult::Refused(item, EnqueueError::Closed, Some(CloseReason::Unused)) => {
+            EnqueueResult::Rejected(item, EnqueueError::Closed, Some(CloseReason::Unused)) => {
                 self.enqueue_for_missing(name, *item);
             }
-            EnqueueResult::Refused(item, reason, close_reason) => item.refuse(name, reason, close_reason),
+            EnqueueResult::Rejected(item, reason, close_reason) => item.reject(name, reason, close_reason),
         }
     }
 
@@ -734,12 +713,11 @@ impl Messenger {
         let is_request = matches!(way, Way::Request);
         let deadline =
             if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
-        let mut parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
-        self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
+        let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
         let parcel = self.with_id(item.call_id, parcel);
         let messenger = self.clone();
         let on_end = move |ending| {
-            item.keeps_place = !is_request && item.is_accepted_cast();
+            item.keeps_slot = !is_request && item.is_accepted_cast();
             messenger.handle_ending(in_flight, item, ending);
         };
         self.send_actor(way, holder, parcel, entry, Box::new(on_end));
@@ -756,7 +734,7 @@ impl Messenger {
             // The sender was told that this cast is queued, so it stays queued. Calls aren't retried, because that
             // would add to the overload.
             Err(CallError::Overloaded) if item.waited && item.is_cast() => Err(CallError::NotReady),
-            Err(CallError::NoQuorum) if item.keeps_place => Err(CallError::NotReady),
+            Err(CallError::NoQuorum) if item.keeps_slot => Err(CallError::NotReady),
             reply => reply,
         };
 
@@ -849,9 +827,7 @@ fn check_len(body: &Bytes) -> Result<(), CallError> {
 /// Receives other nodes' messages to actors of this node.
 impl Serve for Messenger {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        let callers = self.shared.lease_guard.actor_tracker().callers();
         let arrived_at = Instant::now();
-        let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 
         for mut request in batch.drain(..) {
             let header = ActorHeader::decode(&mut request.body);
@@ -864,17 +840,16 @@ impl Serve for Messenger {
                 continue;
             }
             let IncomingRequest { body, deadline, reply } = request;
-            let refuse = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
+            let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
             let Some(ActorHeader { boot, actor, message }) = header else {
-                refuse(reply, CallError::Rejected("the request cannot be read".into()));
+                reject(reply, CallError::Rejected("the request cannot be read".into()));
                 continue;
             };
             if boot != self.shared.me.boot {
-                refuse(reply, CallError::Fenced { changed: false });
+                reject(reply, CallError::Fenced { changed: false });
                 continue;
             }
             let mut delivery = Delivery::remote(message, body, deadline, None, reply);
-            delivery.reads_fields = reads_fields;
             delivery.arrived_at = Some(arrived_at);
             self.deliver(actor, QueueStep::Receive, delivery);
         }

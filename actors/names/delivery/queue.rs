@@ -244,7 +244,7 @@ impl NameQueue {
             }
             Err((waiting, reason)) => {
                 self.wake();
-                EnqueueResult::Refused(Box::new(waiting.item), reason, close_reason)
+                EnqueueResult::Rejected(Box::new(waiting.item), reason, close_reason)
             }
         }
     }
@@ -317,7 +317,7 @@ pub(crate) enum EnqueueResult {
     /// The message waits, and the caller has to start the task of the queue.
     NeedsTask,
     /// The message was not queued. The last field tells why the queue is closed, if it is.
-    Refused(Box<NameMessage>, EnqueueError, Option<CloseReason>),
+    Rejected(Box<NameMessage>, EnqueueError, Option<CloseReason>),
 }
 
 /// A message that was sent. If this is dropped, the message may have been handled.
@@ -391,14 +391,14 @@ pub(crate) struct NameMessage {
     pub(crate) message: MessageId,
     pub(crate) body: Bytes,
     pub(crate) deadline: Instant,
-    /// Timeout for each attempt of a cast to a node without `Feature::Supervision`.
+    /// Timeout for each attempt of a cast to a node that has no link, because it is missing from the snapshot.
     pub(crate) within: Duration,
     pub(crate) idempotent: bool,
     pub(crate) shard: Option<ShardChoice>,
     /// True if a shard of the same set waits for this call.
     pub(crate) is_from_own_set: bool,
-    /// See [`QueuedMessage::keeps_place`].
-    pub(crate) keeps_place: bool,
+    /// See [`QueuedMessage::keeps_slot`].
+    pub(crate) keeps_slot: bool,
     /// The message has waited, and its sender knows that.
     pub(crate) waited: bool,
     pub(crate) call_id: Option<CallId>,
@@ -434,7 +434,7 @@ impl NameMessage {
             within: options.within,
             shard: None,
             is_from_own_set: false,
-            keeps_place: false,
+            keeps_slot: false,
             waited: false,
             call_id: None,
             maybe_applied: false,
@@ -524,7 +524,7 @@ impl NameMessage {
         self.reply_error(failure, DropReason::Expired);
     }
 
-    pub(crate) fn refuse(self, name: &Name, err: EnqueueError, close_reason: Option<CloseReason>) {
+    pub(crate) fn reject(self, name: &Name, err: EnqueueError, close_reason: Option<CloseReason>) {
         let failure = match err {
             _ if self.maybe_applied => CallError::Timeout { maybe_applied: true }.into(),
             EnqueueError::Full => NameFailure::QueueFull(name.clone()),
@@ -595,14 +595,14 @@ impl UsageShare {
     fn acquire(usage: &Arc<QueueUsage>, message: &NameMessage) -> Option<Self> {
         // Casts that return from a mailbox were already limited by that mailbox, so they don't use up the slots of
         // other names.
-        let limited = usize::from(!message.keeps_place);
+        let limited = usize::from(!message.keeps_slot);
         let casts = usize::from(message.is_cast());
         let share = Self { usage: Arc::clone(usage), casts, limited };
         usage.casts.fetch_add(casts, Ordering::Relaxed);
         usage.messages.fetch_add(1, Ordering::Relaxed);
 
         let messages = usage.limited.fetch_add(limited, Ordering::Relaxed);
-        (messages < WAITING_ON_NODE_MAX || message.keeps_place).then_some(share)
+        (messages < WAITING_ON_NODE_MAX || message.keeps_slot).then_some(share)
     }
 }
 

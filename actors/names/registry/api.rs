@@ -75,7 +75,7 @@ impl Names {
             children,
             singletons,
             directories: supervision_link.agents.len(),
-            refused: table.counters().refused(),
+            rejected: table.counters().rejected(),
             restarts: table.counters().restarts(),
         }
     }

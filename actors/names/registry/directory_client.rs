@@ -101,7 +101,7 @@ impl DirectoryClient {
                     tokio::time::sleep(delay).await;
                     delay = RETRY_BACKOFF.next(delay);
                 }
-                Err(refused) => return Err(refused.into()),
+                Err(rejected) => return Err(rejected.into()),
             }
         }
     }

@@ -29,7 +29,7 @@ use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request, 
 use tumen_core::names::registry::{era, fences};
 use tumen_core::names::{Directory, FencingToken, Name, Reason, Specification};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason, refused};
+use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -309,7 +309,7 @@ impl Primary {
         // The child's memory is from before the restore, which its save would undo.
         if matches!(request, Request::Save { .. }) && self.context.lease_guard.restore_pause().blocks_calls()
         {
-            return Err(refused("a restore is unfinished; the state was not saved"));
+            return Err(runtime_rejection("a restore is unfinished; the state was not saved"));
         }
 
         self.prepare(&request)?;
@@ -324,10 +324,10 @@ impl Primary {
                 self.commit_all(&changes, false)?;
                 Ok(EntryState { number: self.number(&request) })
             }
-            Err((changes, refused)) => {
-                self.context.table.counters().count_refused();
+            Err((changes, rejected)) => {
+                self.context.table.counters().count_rejected();
                 self.commit_all(&changes, false)?;
-                Err(refused)
+                Err(rejected)
             }
         };
         Ok(encode_body(&outcome))
@@ -403,7 +403,7 @@ impl Primary {
     fn validate(&self, request: &Request) -> Result<Vec<Change>, (Vec<Change>, Refused)> {
         if let Some(result) = tumen_core::names::children::shards::validate_request(&self.directory, request)
         {
-            return result.map_err(|refused| (Vec::new(), refused));
+            return result.map_err(|rejected| (Vec::new(), rejected));
         }
         if let Some(changes) = ending::validate_request(&self.directory, request) {
             return Ok(changes);
@@ -414,9 +414,9 @@ impl Primary {
                 let mut changes = self.validate(request)?;
                 // An owner never withdraws a declaration that a builder has made.
                 changes.retain(|change| !matches!(change, Change::MetaRemoved { .. }));
-                self.directory.validate_in_tree(record, changes).map_err(|refused| (Vec::new(), refused))
+                self.directory.validate_in_tree(record, changes).map_err(|rejected| (Vec::new(), rejected))
             }
-            other => self.validate_change(other).map_err(|refused| (Vec::new(), refused)),
+            other => self.validate_change(other).map_err(|rejected| (Vec::new(), rejected)),
         }
     }
 
@@ -428,7 +428,7 @@ impl Primary {
         match self
             .directory
             .validate_transfer(transferred, is_member)
-            .map_err(|refused| (Vec::new(), refused))?
+            .map_err(|rejected| (Vec::new(), rejected))?
         {
             TransferCheck::Accepted(changes) => Ok(changes),
             TransferCheck::Contested(conflict) => {
@@ -551,13 +551,12 @@ impl Primary {
     }
 
     /// Returns whether a change may be logged now. The note about an owner's termination may not, while it could reach
-    /// the wrong children: those that a restore brings back, or those that a successor starts on an older node.
+    /// the wrong children: those that a restore brings back.
     fn may_log(&self, change: &Change) -> bool {
         if !matches!(change, Change::MetaPut { key, .. } if Register::of(key) == Some(Register::Ended)) {
             return true;
         }
         !self.context.lease_guard.restore_pause().blocks_timers()
-            && self.context.snapshots.newest().is_some_and(|it| ending::older_member(&it).is_none())
     }
 }
 

@@ -24,7 +24,7 @@ use tumen_core::supervision::ActorName;
 use super::conflicts::NameLost;
 use crate::calls::delivery::Delivery;
 use crate::calls::local_reply::LocalReply;
-use crate::calls::mailbox::{Mailbox, MailboxPlace};
+use crate::calls::mailbox::{Mailbox, MailboxSlot};
 use crate::cluster::LeaseGuard;
 use crate::names::children::child::{Arrival, ChildInbox};
 use crate::overload::queue_budget::QueueStep;
@@ -111,7 +111,7 @@ impl LocalActor {
 /// The right to put one message into an actor's mailbox.
 pub(crate) struct MailboxPermit {
     entrance: Entrance,
-    place: MailboxPlace,
+    place: MailboxSlot,
 }
 
 impl MailboxPermit {
@@ -342,7 +342,7 @@ impl LocalActors {
         lease_guard: &LeaseGuard,
     ) -> Result<MailboxPermit, CallError> {
         if !lease_guard.admits_messages() {
-            return Err(lease_guard.refusal());
+            return Err(lease_guard.rejection());
         }
         let local = self.shared.actors.get(&actor).ok_or(CallError::Fenced { changed: false })?;
         let entrance = local.entrance.clone();

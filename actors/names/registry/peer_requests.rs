@@ -70,20 +70,20 @@ pub(crate) enum PeerRequest {
     Reached { directory: PartitionId, at: LogPosition },
     /// Checks whether an actor of this boot of the receiver still exists.
     MonitorActor { boot: Boot, actor: u64 },
-    /// Checks whether this boot has stopped a directory's instances from before this era. Needs `Feature::Singletons`.
+    /// Checks whether this boot has stopped a directory's instances from before this era.
     RollCall { boot: Boot, fence: Fence, era: Era },
     /// Requests the progress of the receiver's shutdown. Needs `Mark::KeepsCopy`.
     StopStage,
-    /// Requests the children that have long work in progress. Needs `Feature::OptionalMoves`.
+    /// Requests the children that have long work in progress.
     BusyChildren,
-    /// Requests a piece of the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
+    /// Requests a piece of the bytes that this instance has handed over.
     Handed {
         name: Name,
         #[serde(rename = "number")]
         claim_number: FencingToken,
         from: usize,
     },
-    /// Requests the kinds of which that node has recently lost a handover. Needs `Feature::OptionalMoves`.
+    /// Requests the kinds of which that node has recently lost a handover.
     LostHandovers,
 }
 
@@ -368,5 +368,17 @@ impl Serve for PeerRequests {
                 }
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<PeerRequest>("peer_requests::PeerRequest");
+        crate::pinned::assert_bytes::<PeerReply>("peer_requests::PeerReply");
+        crate::pinned::assert_bytes::<StopStage>("peer_requests::StopStage");
     }
 }

@@ -23,7 +23,6 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::children::tree::{Link, Record};
@@ -43,7 +42,6 @@ use super::pending_reclaims::PendingReclaims;
 use super::table::NameTable;
 use super::{Registry, RegistryMsg};
 use crate::names::children::distributed_supervisor::DistributedSupervisor;
-use crate::names::children::requests::keep_running_request;
 use crate::names::children::supervision_link::DistributedSupervisorMsg;
 use crate::names::delivery::messenger::Messenger;
 use crate::names::failure::NameFailure;
@@ -322,13 +320,9 @@ impl Reclaimer {
                 Some(actor) => transfer_request(actor, Some(Arc::clone(spec))),
                 // The child has exited in the meantime, and must not run again.
                 None if spec.restart == tumen_core::supervision::Restart::Temporary => return None,
-                None if *has_run => keep_running_request(
-                    &self.peers.snapshots,
-                    self.me.clone(),
-                    name,
-                    Arc::clone(spec),
-                    value,
-                ),
+                None if *has_run => {
+                    Request::KeepRunning { name, spec: Arc::clone(spec), value, from: self.me.clone() }
+                }
                 None => Request::Start { name, spec: Arc::clone(spec), value },
             },
             ReclaimKind::Meta => Request::TransferMeta { key: name, value },
@@ -341,11 +335,9 @@ impl Reclaimer {
         }
 
         while let Some(request) = self.build_request(one) {
-            let snapshot = self.peers.snapshots.newest();
-            let has_trees = || snapshot.is_none_or(|it| it.all_have(Feature::Trees));
-            let record = if one.record.is_some() && has_trees() { one.record.clone() } else { None };
+            let record = one.record.clone();
             if let Some(link) = one.link()
-                && (record.is_none() || !self.may_join_owner(&one.name, link).await)
+                && !self.may_join_owner(&one.name, link).await
             {
                 return self.handle_lost(one, &Refused::NotFound(link.owner.clone()));
             }

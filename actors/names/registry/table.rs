@@ -603,14 +603,14 @@ impl NameTable {
 /// Counters since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct NameCounters {
-    refused: AtomicU64,
+    rejected: AtomicU64,
     restarts: AtomicU64,
 }
 
 impl NameCounters {
     /// Counts a request that a directory rejected while this node was its primary.
-    pub(crate) fn count_refused(&self) {
-        self.refused.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_rejected(&self) {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts the restarts in one step of a directory that this node leads.
@@ -627,8 +627,8 @@ impl NameCounters {
     }
 
     /// Number of rejected requests.
-    pub(crate) fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     /// Number of restarts.

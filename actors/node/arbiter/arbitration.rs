@@ -10,7 +10,7 @@
 //! - The *copy* has the children, their saved state, the metadata and the configuration. It is labelled with a lineage too.
 //!
 //! A node that takes over is a *survivor* if it has a snapshot, and then begins the next generation of its cluster.
-//! Otherwise it is a *founder*, and bootstraps a new cluster. The node's own data may be older or newer than the copy,
+//! Otherwise it bootstraps a new cluster. The node's own data may be older or newer than the copy,
 //! so the node has to choose between them. The record lists each lineage's ancestors, and a node adopts a copy that
 //! descends from its own data.
 //!
@@ -25,7 +25,7 @@
 //! | | B *adopts* the copy: it relabels it, so that a late write by A fails | 7/1 | 7/1, with 42 |
 //! | | B keeps each of its directories that is as new as the copy's. The child's directory is older, and serves once it is restored | 7/1 | 7/1, with 42 |
 //! | 12 s | B crashes too | 7/1 | 7/1, with 42 |
-//! | 25 s | A restarted pod has no snapshot. It claims the record as a founder, adopts the copy, and restores every directory | 9/0 | 9/0, with 42 |
+//! | 25 s | A restarted pod has no snapshot. It claims the record as a bootstrapping node, adopts the copy, and restores every directory | 9/0 | 9/0, with 42 |
 //!
 //! # Invariant
 //! **At most one lineage has a permit, and a directory serves in a new lineage only once it has the newer of the survivor's data and
@@ -128,14 +128,14 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
 /// Checks whether this node may bootstrap a cluster. Unless the record is binding, the usual rules for bootstrapping
 /// apply too.
 fn check_bootstrap(parts: &NodeParts, arbitration: &Arbitration) {
-    let Some(founder) = &parts.admission.founder else { return };
+    let Some(bootstrapper) = &parts.admission.bootstrapper else { return };
     let is_binding = arbitration.state.lock().watch.known().is_some_and(|it| it.is_binding);
     let mut may_bootstrap = false;
     if is_binding || parts.raft.knows_its_cluster() {
-        founder.handle_cluster_found();
+        bootstrapper.handle_cluster_found();
     } else {
-        may_bootstrap = parts.admission.check_bootstrap(founder, &parts.members, &parts.transport)
-            == BootstrapAction::FoundCluster;
+        may_bootstrap = parts.admission.check_bootstrap(bootstrapper, &parts.members, &parts.transport)
+            == BootstrapAction::Bootstrap;
     }
     arbitration.state.lock().may_bootstrap = may_bootstrap;
 }
@@ -184,9 +184,9 @@ async fn run_round(parts: &NodeParts, arbitration: &Arbitration) -> Result<Actio
 fn decide(parts: &NodeParts, arbitration: &Arbitration) -> (LocalFacts, Action) {
     let local = collect_facts(parts, arbitration);
     let action = arbitration.state.lock().watch.decide(&local);
-    let is_refused = matches!(action, Action::Wait(Obstacle::OtherRecord | Obstacle::Cookie));
+    let is_rejected = matches!(action, Action::Wait(Obstacle::OtherRecord | Obstacle::Cookie));
     let only_reads = parts.identity.info.is_caller() || parts.runtime.lease_guard.is_leaving();
-    if only_reads && !is_refused {
+    if only_reads && !is_rejected {
         return (local, Action::Serve);
     }
     (local, action)
@@ -275,7 +275,7 @@ fn find_role(parts: &NodeParts, arbitration: &Arbitration, snapshot: Option<&Sna
     let leadership = parts.raft.consensus().leadership().borrow().clone();
     let leads = leadership.is_leader && leadership.first_entry_applied;
     let has_lease = parts.runtime.lease.is_granted(parts.clock.now());
-    // A founder has no lease while it waits for the nodes of its first snapshot.
+    // A bootstrapping node has no lease while it waits for the nodes of its first snapshot.
     if leads && (has_lease || snapshot.is_none()) {
         Role::Leader(lineage, leadership.term)
     } else if has_lease {

@@ -2,7 +2,7 @@
 //! [`super::arbitration`] writes and restores it.
 
 mod patch;
-mod places;
+mod slots;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tumen_core::MonotonicTime;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 
-pub(crate) use self::places::{CopyFailure, Overwrite};
+pub(crate) use self::slots::{CopyFailure, Overwrite};
 pub(crate) use self::store::{FetchedCopy, Form, Store, Stored};
 use crate::clock::Clock;
 use crate::cluster::arbiter::CopyStore;

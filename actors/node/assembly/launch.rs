@@ -14,7 +14,7 @@ use crate::node::backup::restores;
 use crate::node::configuration::cluster_config;
 use crate::node::configuration::settings::Settings;
 use crate::node::consensus::{raft_events, votes_scrub};
-use crate::node::deploys::{kind_guard, older_nodes};
+use crate::node::deploys::kind_guard;
 use crate::node::health::partition_reports::PartitionReports;
 use crate::node::health::{crashes, periodic_checks};
 use crate::node::lifecycle::StartError;
@@ -120,7 +120,6 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
 
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
-        lifecycle.spawn_until_stopping(older_nodes::repeat_on_other_sides(Arc::clone(parts)));
     }
     lifecycle.spawn_until_stopping(runtime.names.clone().follow_losses());
 
@@ -189,7 +188,7 @@ fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, previous: Vec<KnownMember>) 
 
     if let Some(arbitration) = &parts.arbitration {
         arbitration::start(parts, arbitration);
-    } else if parts.admission.founder.is_some() {
+    } else if parts.admission.bootstrapper.is_some() {
         parts.lifecycle.spawn_until_stopping(bootstrap::bootstrap_cluster(Arc::clone(parts)));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 use crate::calls::KindsByGroup;
-use crate::node::health::actor_reports::ActorTroubles;
+use crate::node::health::actor_reports::ActorProblems;
 use crate::node::health::call_reports::CallReports;
 use crate::node::health::link_reports::LinkReports;
 use crate::node::health::partition_reports::{PartitionReports, UnservedDirectories};
@@ -34,8 +34,8 @@ pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionRe
     )
 }
 
-pub(super) fn actors(parts: &NodeParts) -> ActorTroubles {
-    ActorTroubles {
+pub(super) fn actors(parts: &NodeParts) -> ActorProblems {
+    ActorProblems {
         id: parts.id.clone(),
         clock: parts.clock,
         hub: parts.hub.clone(),

@@ -32,7 +32,7 @@ use crate::node::deploys::known_kinds::KindGuard;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::membership::cluster_identity::ClusterIdentity;
 use crate::node::membership::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};
-use crate::node::membership::join_blockers::{ClusterAdmission, Founder};
+use crate::node::membership::join_blockers::{Bootstrapper, ClusterAdmission};
 use crate::node::membership::members_store::MembersStore;
 use crate::node::membership::sides::Sides;
 use crate::node::parts::{LocalRuntime, NodeParts, Ports};
@@ -132,11 +132,11 @@ fn replication_config(settings: &Settings, budget: MemoryBudget) -> replication:
 
 /// Creates the part that bootstraps a cluster, if this node may do so. `previous` lists the members that the node last
 /// knew.
-pub(super) fn founder(
+pub(super) fn bootstrapper(
     settings: &Settings,
     was_interrupted: bool,
     previous: &[KnownMember],
-) -> Option<Founder> {
+) -> Option<Bootstrapper> {
     if !settings.may_bootstrap {
         return None;
     }
@@ -146,7 +146,7 @@ pub(super) fn founder(
         waits_for_members: !settings.consistency.is_available(),
     };
     let logic = BootstrapDecision::new(settings.name.clone(), config, previous.to_vec());
-    Some(Founder::new(
+    Some(Bootstrapper::new(
         settings.cluster.clone(),
         settings.groups.clone(),
         settings.awaits_restore,
@@ -158,7 +158,7 @@ pub(super) fn founder(
 pub(super) fn admission(
     settings: &Settings,
     network: &Network,
-    founder: Option<Founder>,
+    bootstrapper: Option<Bootstrapper>,
     members_store: Option<MembersStore>,
 ) -> ClusterAdmission {
     // Discovery may find another seed at any time, so rejections by the known seeds are not final.
@@ -166,7 +166,7 @@ pub(super) fn admission(
     ClusterAdmission::new(
         settings.clock,
         Arc::clone(&network.identity),
-        founder,
+        bootstrapper,
         members_store,
         settings.coordinator.crash_proof,
         settings.coordinator.loopback,
@@ -323,7 +323,7 @@ fn replication(
     );
 
     if let Some(stored) = replication.storage().stored_snapshot() {
-        network.identity.switch_stage.handle_snapshot(&stored);
+        network.identity.admission.lock().handle_snapshot(&stored);
         network.identity.lease.handle_snapshot(&stored);
     }
     replication

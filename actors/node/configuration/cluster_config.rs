@@ -85,6 +85,7 @@ pub(crate) struct ClusterConfig {
 
 /// Why a write to the cluster's configuration returned no version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigFailure {
     /// The key or the value is invalid. Nothing was sent.
     #[error("{0}; nothing was changed")]
@@ -210,10 +211,10 @@ impl ClusterConfig {
                     write.id = clock::random_u64();
                     write.known = version;
                 }
-                ConfigReply::Written(Err(refused))
-                    if !may_be_applied || is_final(&refused, write.expected) =>
+                ConfigReply::Written(Err(rejected))
+                    if !may_be_applied || is_final(&rejected, write.expected) =>
                 {
-                    return Err(refused.into());
+                    return Err(rejected.into());
                 }
                 ConfigReply::Written(Err(_)) => break,
                 ConfigReply::NoQuorum if !may_be_applied => {
@@ -508,8 +509,8 @@ impl ClusterConfig {
 
 /// Returns true if a rejection is final even though an earlier attempt may still be in flight. That is so if the
 /// expected version has already passed, because it never comes back.
-fn is_final(refused: &Refused, expected: ExpectedVersion) -> bool {
-    matches!((refused, expected), (Refused::Differs { found: Some(found) }, ExpectedVersion::Version(wanted)) if wanted < *found)
+fn is_final(rejected: &Refused, expected: ExpectedVersion) -> bool {
+    matches!((rejected, expected), (Refused::Differs { found: Some(found) }, ExpectedVersion::Version(wanted)) if wanted < *found)
 }
 
 /// Request to another node.
@@ -688,4 +689,16 @@ pub(crate) async fn follow(config: Arc<ClusterConfig>) {
 fn read_retained(config: &ClusterConfig) -> Option<ConfigVersion> {
     let current = config.hub.current(&config_topic());
     current.iter().filter_map(|message| config.handle_announcement(message)).max()
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<ConfigRequest>("cluster_config::ConfigRequest");
+        crate::pinned::assert_bytes::<ConfigReply>("cluster_config::ConfigReply");
+        crate::pinned::assert_bytes::<Announcement>("cluster_config::Announcement");
+    }
 }

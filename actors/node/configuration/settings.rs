@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use ractor::ActorCell;
 use tumen_core::ClusterName;
 use tumen_core::assignment::Strategy;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::health;
 use tumen_core::cluster::membership::gossip;
 use tumen_core::cluster::membership::labels::Labels;
@@ -27,6 +26,7 @@ use crate::names::children::child::ChildKinds;
 use crate::names::registry::conflicts::Resolver;
 use crate::replication::Pace;
 use crate::store::{DataDir, SimulatedDisk};
+use crate::transport::Credentials;
 use crate::transport::network::OpenError;
 use crate::transport::{Cookies, GreetingFactory, Transport};
 
@@ -74,8 +74,6 @@ pub struct Settings {
     pub weight: u32,
     /// True if the node only makes calls. It then ignores the settings for data, bootstrapping and children.
     pub is_caller: bool,
-    /// A feature that the node doesn't announce, so that it stands for an older one in a test.
-    pub hidden_feature: Option<Feature>,
     /// The names of the kinds that the program declares as removed.
     pub removed_kinds: std::collections::BTreeSet<String>,
     /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the
@@ -147,6 +145,8 @@ pub struct Settings {
     pub small_size: Option<u32>,
     /// Creates the transport.
     pub connect: TransportFactory,
+    /// Lets the node greet others before it has a transport. `None` in a simulation.
+    pub credentials: Option<Credentials>,
 }
 
 impl Settings {

@@ -35,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub enum LeaderRequestError {
     /// The leader rejected the request. Nothing changed.
     #[error(transparent)]
-    Refused(#[from] AskError),
+    Rejected(#[from] AskError),
     /// No leader is known, or it cannot be reached. Nothing changed.
     #[error("no leader was reached in time; nothing changed; retry")]
     NoLeader,
@@ -274,7 +274,7 @@ impl Serve for LocalResponder {
                         }
                     },
                     Err(LeaderRequestError::NoLeader) => incoming.reply.fail(ServeError::NotServed),
-                    Err(LeaderRequestError::Timeout | LeaderRequestError::Refused(_)) => {
+                    Err(LeaderRequestError::Timeout | LeaderRequestError::Rejected(_)) => {
                         incoming.reply.fail(ServeError::Dropped);
                     }
                 }

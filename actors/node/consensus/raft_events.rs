@@ -298,17 +298,17 @@ fn steady_members(parts: &NodeParts, snapshot: &Snapshot, departures: &Departure
 
     let health = parts.view.health.last();
     let reasons = health.iter().flat_map(|(assessment, _)| &assessment.reasons);
-    let troubles = reasons.filter(|reason| {
+    let problems = reasons.filter(|reason| {
         matches!(reason, Reason::DiskStalled { .. } | Reason::DiskSlow { .. } | Reason::FailbackPaused(_))
     });
-    let troubled: Vec<&NodeName> = troubles.filter_map(Reason::node).collect();
+    let unhealthy: Vec<&NodeName> = problems.filter_map(Reason::node).collect();
 
     let steady = snapshot.servers().filter(|member| {
         member.status == Status::Up
             && !snapshot.is_silent(member)
             && (*member.id() == parts.id || parts.view.is_connected(member.id()))
             && departures.get(member.id()).is_none()
-            && !troubled.contains(&member.name())
+            && !unhealthy.contains(&member.name())
     });
     steady.map(|member| member.id().clone()).collect()
 }

@@ -209,7 +209,7 @@ impl CurrentRaftNode {
                 StartError::Store(format!("{} cannot be removed: {error}", file.display()))
             })?;
         }
-        open_store(self.data_dir.as_deref(), &self.name, &self.clock, DamagedStorePolicy::Refuse)
+        open_store(self.data_dir.as_deref(), &self.name, &self.clock, DamagedStorePolicy::Reject)
     }
 
     /// Copies the file with this node's votes into `dir`, if there is one.
@@ -237,14 +237,6 @@ impl consensus::RaftPort for RaftTransport {
         self.transport.sessions().iter().any(|session| session.peer.node == *node)
     }
 
-    fn has_lease_setting(&self, node: &NodeName) -> bool {
-        self.identity.lease.is_followed_by(node)
-    }
-
-    fn older_lease(&self, node: &NodeName) -> Option<Duration> {
-        self.identity.lease.of_older_peer(node)
-    }
-
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), consensus::PortError> {
         let body = if self.identity.each_side_serves() {
             let side = self.identity.cluster_id().map_or(0, |ours| ours.0);
@@ -265,7 +257,7 @@ impl consensus::RaftPort for RaftTransport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DamagedStorePolicy {
     /// Fail to start, and leave the file to an operator, because possibly no other node has the same data.
-    Refuse,
+    Reject,
     /// Move the file aside, and start with a new store id. The node receives the data from the other voters. It never votes
     /// under the old store id, whose votes may be lost.
     StartEmpty,

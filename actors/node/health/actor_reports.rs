@@ -4,8 +4,7 @@
 //!  Watchdog ─▶ TroubleReport ─▶ topic `actors` ─▶ every node ─▶ health, `tumen actors`
 //! ```
 //!
-//! A node without problems sends nothing. Nodes without `Feature::Supervision` keep the topic's values without reading
-//! them.
+//! A node without problems sends nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use std::time::Duration;
 
 use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
 use tumen_core::ids::{NodeBoot, NodeName};
-use tumen_core::supervision::TroubleReport;
+use tumen_core::supervision::ProblemReport;
 
 use super::retained_report::RetainedReport;
 use crate::clock::Clock;
@@ -27,7 +26,7 @@ use crate::usage::ThreadMeter;
 const REFRESH_EVERY: Duration = Duration::from_secs(3);
 
 /// The handles that the reports about actors need.
-pub(crate) struct ActorTroubles {
+pub(crate) struct ActorProblems {
     pub(crate) id: NodeBoot,
     pub(crate) clock: Clock,
     pub(crate) hub: Hub,
@@ -36,7 +35,7 @@ pub(crate) struct ActorTroubles {
     pub(crate) threads: Option<ThreadMeter>,
 }
 
-impl ActorTroubles {
+impl ActorProblems {
     /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
     pub(crate) async fn follow(mut self, silence_grace: Duration) {
         let retained = RetainedReport::with_len_max(&self.hub, "actors", MESSAGE_LEN_MAX);
@@ -55,7 +54,7 @@ impl ActorTroubles {
             let published = retained.published();
             let is_outdated = *own != published && now.since(published_at) >= REFRESH_EVERY;
             if is_outdated || !own.resembles(&published) {
-                match retained.publish(TroubleReport::clone(&own)) {
+                match retained.publish(ProblemReport::clone(&own)) {
                     Ok(()) => published_at = now,
                     Err(error) => tracing::debug!(%error, "report about actors not published, retrying"),
                 }
@@ -71,8 +70,8 @@ impl ActorTroubles {
 
     fn reports_of_others(
         &self,
-        retained: &RetainedReport<TroubleReport>,
-    ) -> BTreeMap<NodeName, Arc<TroubleReport>> {
+        retained: &RetainedReport<ProblemReport>,
+    ) -> BTreeMap<NodeName, Arc<ProblemReport>> {
         let mut reports = BTreeMap::new();
         let Some(snapshot) = self.view.snapshots.newest() else { return reports };
         for (publisher, report) in retained.collect(|it| it.node != self.id.node && snapshot.names(it)) {

@@ -24,11 +24,11 @@ pub enum Event {
         reason: String,
     },
     /// Two nodes exchanged greetings, and do not become peers.
-    SessionRefused {
+    SessionRejected {
         /// The other node's address.
         address: String,
         /// The reason.
-        refusal: PeerRejection,
+        rejection: PeerRejection,
         /// True if this node refused the other one, false if it was refused.
         by_us: bool,
     },

@@ -37,7 +37,7 @@ pub(crate) struct LinkReports {
     raft: Arc<CurrentRaftNode>,
     lease: Lease,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
-    cut_links: RetainedReport<Vec<CutLink>>,
+    broken_links: RetainedReport<Vec<CutLink>>,
     failbacks: RetainedReport<Vec<PausedFailback>>,
     /// Round trips in milliseconds.
     slow_voters: RetainedReport<Vec<u64>>,
@@ -68,7 +68,7 @@ impl LinkReports {
             raft,
             lease,
             coordinator,
-            cut_links: RetainedReport::new(hub, "cut-links"),
+            broken_links: RetainedReport::new(hub, "cut-links"),
             failbacks: RetainedReport::new(hub, "failbacks"),
             slow_voters: RetainedReport::new(hub, "slow-voters"),
             slow_disks: RetainedReport::new(hub, "slow-disks"),
@@ -80,7 +80,7 @@ impl LinkReports {
         let own = self.view.paused_failbacks.borrow().clone();
         let paused = exchange(&self.failbacks, snapshot, own).into_iter().map(Reason::FailbackPaused);
         let mut reasons: Vec<Reason> =
-            paused.chain(self.cut_links(snapshot)).chain(self.slow_voters(snapshot)).collect();
+            paused.chain(self.broken_links(snapshot)).chain(self.slow_voters(snapshot)).collect();
 
         let disks = self.slow_disks(snapshot);
         self.request_lease_for(&disks);
@@ -112,10 +112,10 @@ impl LinkReports {
         Some(Reason::VotersSlow { round_trip_ms, limit_ms: millis(round_trip_max) })
     }
 
-    fn cut_links(&self, snapshot: &Snapshot) -> Option<Reason> {
+    fn broken_links(&self, snapshot: &Snapshot) -> Option<Reason> {
         let relayed = self.transport.relayed_sessions().into_iter();
         let own = relayed.map(|(session, via)| CutLink::new(self.id.node.clone(), session.peer.node, via));
-        let links = exchange(&self.cut_links, snapshot, own.collect());
+        let links = exchange(&self.broken_links, snapshot, own.collect());
         // The last report of a node that is gone stays for a while.
         let is_present = |node: &str| snapshot.member(node).is_some_and(|member| member.status.may_serve());
         let is_current = |link: &&CutLink| link.nodes.iter().all(|node| is_present(node.as_str()));

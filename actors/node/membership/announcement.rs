@@ -1,8 +1,6 @@
 //! What this node announces to the others: its kinds, its features, and how it was started.
 
-use tumen_core::cluster::deploys::format::Format;
 use tumen_core::cluster::deploys::release::Release;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::Announcement;
 use tumen_core::cluster::membership::node_facts::NodeFacts;
 use tumen_core::cluster::membership::start_marks::Mark;
@@ -21,12 +19,11 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
     let entities = crate::entities::kinds_in(kinds).all;
     let marks = [
         (Mark::InMemory, settings.storage().is_none()),
-        (Mark::Founds, settings.may_bootstrap),
+        (Mark::Bootstraps, settings.may_bootstrap),
         (Mark::Caller, settings.is_caller),
         (Mark::Arbiter, serves && settings.arbiter.is_some()),
         (Mark::KeepsCopy, arbitration.is_some_and(Arbitration::keeps_copy)),
         (Mark::LimitsStarts, children.iter().any(|kind| children.policy(kind).concurrent_starts().is_some())),
-        (Mark::FoundsOldFormat, settings.coordinator.initial_format < Format::Tables),
         (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
         (Mark::StartsCanFail, serves && kinds.iter().any(|kind| kind.has_start)),
         (Mark::StrongKind, serves && has_strong_kind),
@@ -39,7 +36,6 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         children: children.iter().cloned().collect(),
         unbalanced: children.iter().filter(|kind| !children.policy(kind).is_rebalanced()).cloned().collect(),
         entities: entities.iter().map(|kind| kind.name).collect(),
-        features: Feature::ALL.into_iter().filter(|it| Some(*it) != settings.hidden_feature).collect(),
         marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),
         labels: settings.labels.clone(),
         own_lease: settings.own_lease,

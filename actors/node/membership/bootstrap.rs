@@ -8,8 +8,7 @@
 //!  neither ──────────────────────▶ founds once no living node knows it; drops that cluster for an older one of its name
 //! ```
 //!
-//! [`tumen_core::cluster::membership::bootstrap`] decides when a node may bootstrap a cluster. A node that does so is
-//! called a *founder*.
+//! [`tumen_core::cluster::membership::bootstrap`] decides when a node may bootstrap a cluster.
 //!
 //! While a node drops its cluster, it responds to no requests. It removes its Raft node, its partitions, its names, its
 //! dispatch table and finally its lease, so that it requests admission without any remains of the old cluster. Names
@@ -32,7 +31,7 @@ use tumen_core::cluster::membership::greeting::{ClusterSummary, Greeting, Meetin
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Generation, Kind, NodeBoot, PartitionId, Version};
 
-use super::join_blockers::Founder;
+use super::join_blockers::Bootstrapper;
 use crate::clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::consensus;
@@ -46,7 +45,7 @@ use crate::partitions::router::RouterMsg;
 use crate::replication::LoadedReplicas;
 use crate::store::Store;
 
-/// Interval between a founder's checks.
+/// Interval between a bootstrapping node's checks.
 const CHECK_EVERY: Duration = Duration::from_millis(CHECK_INTERVAL_MS);
 
 /// Timeout for bootstrapping a cluster.
@@ -64,7 +63,7 @@ pub(crate) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option
     let id = bootstrap.as_ref().map(|bootstrap| bootstrap.id).or(replicas.cluster())?;
     Some(ClusterSummary {
         id,
-        founded_at: bootstrap.as_ref().map_or(UnixMillis(0), |bootstrap| bootstrap.founded_at),
+        bootstrapped_at: bootstrap.as_ref().map_or(UnixMillis(0), |bootstrap| bootstrap.bootstrapped_at),
         generation: bootstrap.as_ref().map_or(Generation::ZERO, |bootstrap| bootstrap.generation),
         version: Version::ZERO,
         members: 1,
@@ -77,51 +76,53 @@ pub(crate) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option
 /// Bootstraps a cluster once no living node can know this node. Returns early if the node finds an existing cluster
 /// first.
 pub(crate) async fn bootstrap_cluster(parts: Arc<Opaque<NodeParts>>) {
-    let Some(founder) = &parts.admission.founder else { return };
+    let Some(bootstrapper) = &parts.admission.bootstrapper else { return };
 
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if parts.raft.knows_its_cluster() || (parts.raft.belongs_to_cluster() && !founder.was_interrupted) {
-            founder.handle_cluster_found();
+        if parts.raft.knows_its_cluster()
+            || (parts.raft.belongs_to_cluster() && !bootstrapper.was_interrupted)
+        {
+            bootstrapper.handle_cluster_found();
             return;
         }
-        if parts.admission.check_bootstrap(founder, &parts.members, &parts.transport)
-            == BootstrapAction::FoundCluster
+        if parts.admission.check_bootstrap(bootstrapper, &parts.members, &parts.transport)
+            == BootstrapAction::Bootstrap
         {
             break;
         }
     }
 
-    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), None).await;
+    found(&parts, bootstrapper, ClusterId(clock::random_u64()), parts.clock.unix(), None).await;
 }
 
 /// Bootstraps a cluster with this node as its only voter. `inherited` is the configuration of the cluster that the new
 /// one continues.
 pub(crate) async fn found(
     parts: &NodeParts,
-    founder: &Founder,
+    bootstrapper: &Bootstrapper,
     id: ClusterId,
-    founded_at: UnixMillis,
+    bootstrapped_at: UnixMillis,
     inherited: Option<Configuration>,
 ) {
     // A cluster that continues another one awaits a restore only if that one did.
     let configuration = match inherited {
         Some(configuration) => configuration,
-        None if founder.awaits_restore => Restore::awaited().to_configuration(),
+        None if bootstrapper.awaits_restore => Restore::awaited().to_configuration(),
         None => Configuration::default(),
     };
 
     let bootstrap = control::BootstrapRecord {
         id,
-        name: founder.cluster.clone(),
-        founded_at,
+        name: bootstrapper.cluster.clone(),
+        bootstrapped_at,
         generation: Generation::ZERO,
-        groups: founder.groups.clone(),
+        groups: bootstrapper.groups.clone(),
     };
     tracing::info!(cluster = %bootstrap.name, id = %bootstrap.id, "founding a cluster");
-    parts.identity.record_bootstrapped(bootstrap.id, bootstrap.founded_at);
+    parts.identity.record_bootstrapped(bootstrap.id, bootstrap.bootstrapped_at);
 
     let deadline = parts.clock.now() + BOOTSTRAP_WITHIN;
     if let Err(error) =
@@ -172,7 +173,7 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
             parts.transport.disconnect(&peer.info.id);
             let address = peer.info.address.clone();
             parts.admission.record_rival(&address, &rejection, true);
-            parts.view.events.publish(Event::SessionRefused { address, refusal: rejection, by_us: true });
+            parts.view.events.publish(Event::SessionRejected { address, rejection, by_us: true });
         }
     }
 }
@@ -239,12 +240,7 @@ pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: Clust
         parts.runtime.ports.router.cast(RouterMsg::LeftCluster);
         // A side creates its first snapshot with the nodes that are present.
         let create_with_one_node = parts.identity.each_side_serves();
-        let stage = parts.sides.previous().stage;
-        parts
-            .runtime
-            .ports
-            .coordinator
-            .cast(AssignmentCoordinatorMsg::LeftCluster { create_with_one_node, stage });
+        parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::LeftCluster { create_with_one_node });
 
         parts.identity.forget_own_clusters();
         parts.view.snapshots.clear();

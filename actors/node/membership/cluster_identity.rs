@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::deploys::admission::Admission;
 use tumen_core::cluster::membership::greeting::{ClusterSummary, Greeting};
 use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::cluster::membership::sides::SplitPolicy;
@@ -20,7 +21,6 @@ use crate::cluster::LeaseGuard;
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
 use crate::node::consensus::known_lease::KnownLease;
-use crate::node::deploys::known_stage::KnownStage;
 
 /// Creates the node's greeting from its current state.
 pub(crate) struct Greeter {
@@ -44,12 +44,10 @@ impl Greeter {
             modes: self.modes.clone(),
             lease: self.lease,
             consistency: self.identity.consistency,
-            requirements: self.identity.switch_stage.requirements(),
-        };
-        self.identity.lease.add_to(&mut greeting);
-        if self.identity.switch_stage.refuses_older_nodes() {
-            greeting = greeting.refusing_older_nodes();
+            admission: Some(*self.identity.admission.lock()),
         }
+        .with_format();
+        self.identity.lease.add_to(&mut greeting);
         match self.cluster_kinds.known().adopted() {
             Some(adopted) => greeting.with_kind_ids(adopted.cluster, &adopted.kind_ids),
             None => greeting,
@@ -74,9 +72,10 @@ pub(crate) struct ClusterIdentity {
     snapshots: Snapshots,
     lease_guard: LeaseGuard,
     pub(crate) client_writes: ClientWrites,
-    pub(crate) switch_stage: KnownStage,
+    /// The versions that this node accepts as peers.
+    pub(crate) admission: Mutex<Admission>,
     pub(crate) lease: KnownLease,
-    /// The cluster whose data this node found on its disk. The greeting includes it from the start. Otherwise a founder
+    /// The cluster whose data this node found on its disk. The greeting includes it from the start. Otherwise a bootstrapping node
     /// without data would consider this node free, and bootstrap another cluster.
     stored_cluster: Mutex<Option<ClusterSummary>>,
     /// The cluster that this boot has bootstrapped, for as long as the node is its only member.
@@ -109,7 +108,7 @@ impl ClusterIdentity {
                 state: Mutex::default(),
             },
             lease_guard,
-            switch_stage: KnownStage::default(),
+            admission: Mutex::default(),
             lease: KnownLease::new(lease),
             stored_cluster: Mutex::new(stored_cluster),
             bootstrapped_cluster: Mutex::default(),
@@ -136,7 +135,7 @@ impl ClusterIdentity {
     }
 
     /// Returns true if this boot has bootstrapped its cluster, and is its only member.
-    pub(crate) fn is_lone_founder(&self) -> bool {
+    pub(crate) fn is_lone_bootstrapper(&self) -> bool {
         self.lock_bootstrapped_cluster().is_some()
     }
 
@@ -186,7 +185,7 @@ impl ClusterIdentity {
 
     /// Forgets the cluster that this node has bootstrapped, and the cluster whose data it found on its disk.
     pub(crate) fn forget_own_clusters(&self) {
-        self.switch_stage.handle_left();
+        *self.admission.lock() = Admission::default();
         *self.lock_bootstrapped_cluster() = None;
         *self.stored_cluster.lock() = None;
     }
@@ -200,23 +199,24 @@ impl ClusterIdentity {
             return Some(destination);
         }
 
-        let founded = *self.lock_bootstrapped_cluster();
+        let bootstrapped = *self.lock_bootstrapped_cluster();
         let snapshot = self.snapshots.newest();
-        if founded.is_none() && !snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&self.info.id)) {
+        if bootstrapped.is_none() && !snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&self.info.id))
+        {
             return self.destination().or_else(|| self.stored_cluster());
         }
 
-        let id = snapshot.as_ref().map(|snapshot| snapshot.cluster).or(founded.map(|(id, _)| id))?;
+        let id = snapshot.as_ref().map(|snapshot| snapshot.cluster).or(bootstrapped.map(|(id, _)| id))?;
         Some(ClusterSummary {
             id,
-            founded_at: founded.map_or(UnixMillis(0), |(_, at)| at),
+            bootstrapped_at: bootstrapped.map_or(UnixMillis(0), |(_, at)| at),
             generation: snapshot.as_ref().map_or(Generation::ZERO, |snapshot| snapshot.generation),
             version: snapshot.as_ref().map_or(Version::ZERO, |snapshot| snapshot.version),
             members: snapshot.as_ref().map_or(1, |snapshot| snapshot.servers().count() as u32),
             stranded: self.stranded.load(Ordering::SeqCst),
             // A node that did not bootstrap the cluster, or was not alone in it, doesn't know what other nodes or
             // earlier boots have acknowledged.
-            has_client_data: founded.is_none()
+            has_client_data: bootstrapped.is_none()
                 || self.lease_guard.is_relied_on()
                 || self.client_writes.is_relied_on(),
         })
@@ -277,7 +277,7 @@ impl ClusterIdentity {
     }
 }
 
-/// The cluster configuration on this node, and whether a client wrote to it. A founder may accept writes, or drop its
+/// The cluster configuration on this node, and whether a client wrote to it. A bootstrapping node may accept writes, or drop its
 /// cluster for an older one, but not both: the first of the two prevents the other.
 #[derive(Debug, Default)]
 pub(crate) struct ClientWrites {

@@ -41,8 +41,8 @@ pub struct RivalCluster {
 pub(crate) struct ClusterAdmission {
     clock: Clock,
     identity: Arc<ClusterIdentity>,
-    /// The founder's state, if this node may bootstrap a cluster.
-    pub(crate) founder: Option<Founder>,
+    /// The bootstrapping node's state, if this node may bootstrap a cluster.
+    pub(crate) bootstrapper: Option<Bootstrapper>,
     /// File that records the other members.
     pub(crate) members_store: Option<MembersStore>,
     crash_detection: CrashDetection,
@@ -55,7 +55,7 @@ pub(crate) struct ClusterAdmission {
 }
 
 /// The state of a node that may bootstrap a cluster.
-pub(crate) struct Founder {
+pub(crate) struct Bootstrapper {
     pub(crate) cluster: ClusterName,
     pub(crate) groups: Vec<(GroupId, GroupSpec)>,
     /// True if the cluster starts paused, waiting for a restore.
@@ -75,7 +75,7 @@ struct Inner {
     last_action: Option<BootstrapAction>,
 }
 
-impl Founder {
+impl Bootstrapper {
     pub(crate) fn new(
         cluster: ClusterName,
         groups: Vec<(GroupId, GroupSpec)>,
@@ -103,7 +103,7 @@ impl ClusterAdmission {
     pub(crate) fn new(
         clock: Clock,
         identity: Arc<ClusterIdentity>,
-        founder: Option<Founder>,
+        bootstrapper: Option<Bootstrapper>,
         members_store: Option<MembersStore>,
         crash_detection: CrashDetection,
         loopback: Option<Loopback>,
@@ -114,7 +114,7 @@ impl ClusterAdmission {
         Self {
             clock,
             identity,
-            founder,
+            bootstrapper,
             members_store,
             crash_detection,
             loopback,
@@ -126,8 +126,8 @@ impl ClusterAdmission {
     /// Records that no node of this cluster's name listens at an address. If that proves a crash, the process that listened
     /// there is gone.
     pub(crate) fn handle_vacant_address(&self, address: &str) {
-        let Some(founder) = &self.founder else { return };
-        let mut inner = founder.inner.lock();
+        let Some(bootstrapper) = &self.bootstrapper else { return };
+        let mut inner = bootstrapper.inner.lock();
         let proves_crash = |member: &KnownMember| {
             member.address == address && member.is_gone_if_refused(self.crash_detection)
         };
@@ -139,8 +139,8 @@ impl ClusterAdmission {
     /// Records a dial that didn't lead to a peer. `is_vacant` is false if a member of a cluster may still be at the
     /// address.
     pub(crate) fn handle_failed_dial(&self, address: &str, is_vacant: bool) {
-        let Some(founder) = &self.founder else { return };
-        let mut inner = founder.inner.lock();
+        let Some(bootstrapper) = &self.bootstrapper else { return };
+        let mut inner = bootstrapper.inner.lock();
         if !is_vacant {
             inner.vacant_seeds.remove(address);
             return;
@@ -155,8 +155,8 @@ impl ClusterAdmission {
 
     /// Returns why this node doesn't bootstrap a cluster yet, if it is allowed to.
     pub(crate) fn bootstrap_obstacle(&self) -> Option<String> {
-        let founder = self.founder.as_ref()?;
-        let action = founder.inner.lock().last_action.clone()?;
+        let bootstrapper = self.bootstrapper.as_ref()?;
+        let action = bootstrapper.inner.lock().last_action.clone()?;
         let http = self
             .identity
             .info
@@ -187,15 +187,15 @@ impl ClusterAdmission {
             BootstrapAction::WaitForNodes => {
                 Some("this node waits for other nodes to found a cluster with".to_owned())
             }
-            BootstrapAction::FoundCluster | BootstrapAction::Join => None,
+            BootstrapAction::Bootstrap | BootstrapAction::Join => None,
         }
     }
 
     /// Stops waiting for silent seeds and for members of a previous cluster, on an operator's command. The node then
     /// bootstraps a new cluster, unless it meets a living one. Returns true if it was waiting.
     pub(crate) fn ignore_missing_members(&self) -> bool {
-        let Some(founder) = &self.founder else { return false };
-        let mut inner = founder.inner.lock();
+        let Some(bootstrapper) = &self.bootstrapper else { return false };
+        let mut inner = bootstrapper.inner.lock();
         let waited = matches!(
             inner.last_action,
             Some(BootstrapAction::WaitForMembers(_) | BootstrapAction::WaitForSeeds(_))
@@ -213,16 +213,16 @@ impl ClusterAdmission {
     /// Checks once whether this node may bootstrap a cluster.
     pub(crate) fn check_bootstrap(
         &self,
-        founder: &Founder,
+        bootstrapper: &Bootstrapper,
         members: &Members,
         transport: &Transport,
     ) -> BootstrapAction {
         let peers = members.sessions().up();
-        // The transport reports to the founder, so it is not called under the founder's lock.
-        let vacant = founder.inner.lock().vacant_seeds.clone();
+        // The transport reports to the bootstrapping node, so it is not called under the bootstrapping node's lock.
+        let vacant = bootstrapper.inner.lock().vacant_seeds.clone();
         let search = members.search(transport, &peers, &vacant);
 
-        let mut inner = founder.inner.lock();
+        let mut inner = bootstrapper.inner.lock();
         inner.logic.set_search(search);
         for address in std::mem::take(&mut inner.vacant_addresses) {
             let is_data_gone = |member: &KnownMember| {
@@ -269,15 +269,15 @@ impl ClusterAdmission {
     }
 
     /// Records that a dial to this address was not rejected.
-    pub(crate) fn handle_not_refused(&self, address: &str) {
-        self.lock_seed_rejections().handle_not_refused(address);
+    pub(crate) fn handle_not_rejected(&self, address: &str) {
+        self.lock_seed_rejections().handle_not_rejected(address);
     }
 
     /// Records a rejected session. Returns the reason if no seed will ever admit this node.
-    pub(crate) fn handle_refused(&self, address: &str, rejection: &PeerRejection) -> Option<String> {
+    pub(crate) fn handle_rejected(&self, address: &str, rejection: &PeerRejection) -> Option<String> {
         let now = self.clock.now();
         let mut seed_rejections = self.lock_seed_rejections();
-        seed_rejections.handle_refused(now, address, rejection);
+        seed_rejections.handle_rejected(now, address, rejection);
         seed_rejections.hopeless_reason(now)
     }
 

@@ -14,7 +14,7 @@ use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
 use crate::node::arbiter::arbitration;
 use crate::node::configuration::cluster_config;
-use crate::node::consensus::{lease_setting, raft_events};
+use crate::node::consensus::raft_events;
 use crate::node::deploys::older_nodes;
 use crate::node::health::events::Event;
 use crate::node::parts::NodeParts;
@@ -113,7 +113,7 @@ pub(crate) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
                         Urgency::Optional,
                     );
                 }
-                // Two founders each lead their own cluster, in unrelated terms.
+                // Two bootstrapping nodes each lead their own cluster, in unrelated terms.
                 Ok(
                     CoordinatorFrame::AnnounceLeader { cluster, .. }
                     | CoordinatorFrame::AnnounceVoters { cluster, .. },
@@ -169,7 +169,6 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
 
             // This must precede every message of the peer.
             parts.rollback_detector.handle_greeting(&peer);
-            lease_setting::handle_peer_up(parts, &peer);
             parts.runtime.replication.cluster_kinds().handle_peer_up(&peer);
             parts.admission.handle_accepted();
             arbitration::handle_peer_up(parts);
@@ -195,7 +194,6 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             parts.view.record_session(&peer, false);
             parts.identity.record_peer_cluster(&peer, None);
             parts.sides.remove_peer(&peer);
-            parts.identity.lease.handle_peer_down(&peer.node);
             parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
             if reason == DownReason::Replaced {
                 parts.runtime.lease_guard.handle_session_replaced();
@@ -213,27 +211,27 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         Session::ControlStalled { peer } => {
             parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerStalled(peer));
         }
-        Session::Refused { address, refusal: rejection, by_us } => {
+        Session::Rejected { address, rejection, by_us } => {
             // The transport logs the first rejection, but not later ones.
-            tracing::debug!(%address, refusal = %rejection, by_us, "session rejected");
-            handle_refused(parts, &address, &rejection);
+            tracing::debug!(%address, denial = %rejection, by_us, "session rejected");
+            handle_rejected(parts, &address, &rejection);
             parts.admission.record_rival(&address, &rejection, by_us);
             let is_vacant = matches!(rejection, PeerRejection::Cluster { .. } | PeerRejection::Itself);
             parts.admission.handle_failed_dial(&address, is_vacant);
             if matches!(rejection, PeerRejection::Cluster { .. }) {
                 parts.admission.handle_vacant_address(&address);
             }
-            parts.view.events.publish(Event::SessionRefused { address, refusal: rejection, by_us });
+            parts.view.events.publish(Event::SessionRejected { address, rejection, by_us });
         }
         Session::DialFailed { address, probe, .. } => {
-            parts.admission.handle_not_refused(&address);
+            parts.admission.handle_not_rejected(&address);
 
             // Until a sidecar proxy listens, every dial from its pod fails as if nobody were there. An existing session
             // proves that outgoing connections work.
-            let is_refused = probe == transport::Probe::Refused;
+            let is_rejected = probe == transport::Probe::Refused;
             let is_from_seed = parts.view.has_session() || parts.admission.dials_directly(&address);
-            parts.admission.handle_failed_dial(&address, is_refused && is_from_seed);
-            if is_refused {
+            parts.admission.handle_failed_dial(&address, is_rejected && is_from_seed);
+            if is_rejected {
                 parts.admission.handle_vacant_address(&address);
             }
         }
@@ -243,8 +241,8 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
 /// Handles a rejected session. If no seed will ever admit this node, the node shuts down with the reason, because it
 /// would otherwise look as if it were waiting for others. A node that has belonged to a cluster keeps running, because
 /// it may still find members.
-fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, rejection: &PeerRejection) {
-    let hopeless = parts.admission.handle_refused(address, rejection);
+fn handle_rejected(parts: &Arc<Opaque<NodeParts>>, address: &str, rejection: &PeerRejection) {
+    let hopeless = parts.admission.handle_rejected(address, rejection);
     if let Some(reason) = hopeless
         && !parts.raft.belongs_to_cluster()
         && !parts.lifecycle.is_stopping()

@@ -8,7 +8,7 @@
 //!  leads ─ a partition is lost for 2 s ─▶ accepts the loss, and continues with the remaining replicas
 //! ```
 //!
-//! A node leaves its side in the same steps as a lone founder leaves its cluster ([`super::bootstrap`]). It takes its names,
+//! A node leaves its side in the same steps as a lone bootstrapping node leaves its cluster ([`super::bootstrap`]). It takes its names,
 //! its children and its mergeable states to the other side.
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ use crate::opaque::Opaque;
 
 /// Number of checks after which this node sends its side to every peer again.
 const ANNOUNCE_AGAIN_CHECKS: u32 = 10;
-/// Interval at which a founder checks whether it has left its previous side.
+/// Interval at which a bootstrapping node checks whether it has left its previous side.
 const CHECK_LEFT_EVERY: Duration = Duration::from_millis(1);
 /// Timeout for bootstrapping a cluster.
 const BOOTSTRAP_WITHIN: Duration = Duration::from_secs(10);
@@ -146,14 +146,14 @@ fn begin_moving(parts: &NodeParts, to: ClusterSummary) -> Option<ClusterId> {
 }
 
 /// Bootstraps a cluster for this node's side, as the next generation of the cluster from which it is isolated.
-async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
+async fn bootstrap_side(parts: &Arc<Opaque<NodeParts>>) {
     let Some(ours) = parts.identity.cluster_summary() else { return };
     let id = ClusterId(clock::random_u64());
-    let founded_at = parts.clock.unix();
+    let bootstrapped_at = parts.clock.unix();
     let generation = sides::next_generation(ours.generation, id);
     let side = ClusterSummary {
         id,
-        founded_at,
+        bootstrapped_at,
         generation,
         version: Version::ZERO,
         members: 1,
@@ -174,7 +174,7 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
     let Some(cluster) = begin_moving(parts, side) else { return };
     bootstrap::leave_cluster(parts, cluster).await;
 
-    // Wait for the lease keeper to complete the departure. A founder that was elected before then would never announce
+    // Wait for the lease keeper to complete the departure. A bootstrapping node that was elected before then would never announce
     // itself.
     while parts.runtime.lease_guard.is_leaving() {
         maintenance_timer::sleep(CHECK_LEFT_EVERY).await;
@@ -186,7 +186,7 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
 
     let PreviousSide { groups, configuration, .. } = parts.sides.previous();
     let name = parts.identity.cluster_name.clone();
-    let bootstrap = BootstrapRecord { id, name, founded_at, generation, groups };
+    let bootstrap = BootstrapRecord { id, name, bootstrapped_at, generation, groups };
     let deadline = parts.clock.now() + BOOTSTRAP_WITHIN;
     if let Err(error) =
         parts.raft.consensus().bootstrap_cluster(bootstrap, &configuration, &BTreeMap::new(), deadline).await
@@ -218,8 +218,8 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
             &parts.sides.neighbours(),
         );
         parts.identity.set_stranded(verdict != Verdict::Fine);
-        if verdict == Verdict::FoundCluster && !parts.identity.info.is_caller() {
-            found_side(&parts).await;
+        if verdict == Verdict::Bootstrap && !parts.identity.info.is_caller() {
+            bootstrap_side(&parts).await;
             side_monitor.handle_left();
         }
 

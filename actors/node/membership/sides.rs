@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::consensus::frames::CoordinatorFrame;
-use tumen_core::cluster::deploys::format::SwitchStage;
 use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::cluster::membership::sides::Neighbour;
 use tumen_core::cluster::placement::snapshot::{GroupSpec, Snapshot};
@@ -38,12 +37,11 @@ struct Inner {
     peers: SortedMap<NodeBoot, (NodeInfo, bool)>,
 }
 
-/// The cluster that a node was last in. A new side is bootstrapped with the same groups, configuration and format.
+/// The cluster that a node was last in. A new side is bootstrapped with the same groups and configuration.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PreviousSide {
     pub(crate) groups: Vec<(GroupId, GroupSpec)>,
     pub(crate) configuration: Arc<Configuration>,
-    pub(crate) stage: SwitchStage,
 }
 
 impl Sides {
@@ -64,7 +62,6 @@ impl Sides {
     ) {
         let mut inner = self.inner.lock();
         if let Some(snapshot) = snapshot {
-            inner.previous.stage = snapshot.switch_stage();
             inner.previous.groups =
                 snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect();
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!  workers that don't start ─▶ topic `failed-starts` ─▶ every node: AssignmentCoordinator
 //!  workers that have started ─▶ topic `starts` ───────▶ the same
-//!  kinds that a member lacks, by the snapshot ────────▶ Overseer, if calls fail
+//!  kinds that a member lacks, by the snapshot ────────▶ Watchdog, if calls fail
 //!  effects may finish in place ─▶ topic `in-place` ───▶ the leader, which keeps a leaving member until they have ended
 //! ```
 
@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use tumen_core::SortedMap;
 use tumen_core::cluster::deploys::programs::{PartitionKind, Programs};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::{Member, Status};
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::failed_starts::{
@@ -165,7 +164,7 @@ struct StartReports {
     published: FailedStartsReport,
     had_reports: bool,
     /// The kinds whose partitions have left. Their workers no longer exist, and can't report themselves.
-    troubles: SortedMap<Kind, Reported>,
+    problems: SortedMap<Kind, Reported>,
     is_trial_requested: Arc<AtomicBool>,
 }
 
@@ -177,7 +176,7 @@ impl StartReports {
             errors: SortedMap::new(),
             published: FailedStartsReport::default(),
             had_reports: false,
-            troubles: SortedMap::new(),
+            problems: SortedMap::new(),
             is_trial_requested: Arc::default(),
         }
     }
@@ -187,7 +186,7 @@ impl StartReports {
         reports.remove(&node.id);
         self.check_own(node, snapshot, &reports);
         self.publish();
-        self.report_troubles(node);
+        self.report_problems(node);
         if !self.published.workers.is_empty() {
             reports.insert(node.id.clone(), self.published.clone());
         }
@@ -237,14 +236,14 @@ impl StartReports {
         self.published = report;
     }
 
-    fn report_troubles(&mut self, node: &PlacementReports) {
+    fn report_problems(&mut self, node: &PlacementReports) {
         let moved = self.own.moved_kinds();
         // Keep reporting a kind during a trial start. Its partition is briefly back, but the trial may fail too.
-        self.troubles.retain(|kind, _| {
+        self.problems.retain(|kind, _| {
             moved.contains(kind) || self.published.workers.keys().any(|it| it.kind == *kind)
         });
         for kind in moved {
-            self.troubles.entry(kind.clone()).or_insert_with(|| {
+            self.problems.entry(kind.clone()).or_insert_with(|| {
                 let error = self.errors.get(kind).map_or("", String::as_str);
                 let detail = format!("{error}; its partitions have moved to other nodes, and this node tries one again after growing pauses");
                 let is_requested = Arc::clone(&self.is_trial_requested);
@@ -260,7 +259,7 @@ impl StartReports {
 /// older versions.
 #[derive(Default)]
 struct LackReports {
-    troubles: Vec<Reported>,
+    problems: Vec<Reported>,
     /// The kinds that the log last named.
     logged: Vec<ActorName>,
 }
@@ -268,21 +267,15 @@ struct LackReports {
 impl LackReports {
     fn refresh(&mut self, node: &PlacementReports, snapshot: &Snapshot) {
         if !Programs::differ(&snapshot.members) {
-            self.troubles.clear();
+            self.problems.clear();
             self.logged.clear();
             return;
         }
 
         let programs = Programs::of(&snapshot.members);
         let serving = || snapshot.servers().filter(|member| member.status.may_serve());
-        let deputy = serving().find(|member| member.info.has(Feature::Supervision));
         let mut details: SortedMap<ActorName, Vec<String>> = SortedMap::new();
-        for member in serving().filter(|member| member.info.weight > 0) {
-            let reporter = if member.info.has(Feature::Supervision) { Some(member) } else { deputy };
-            if reporter.is_none_or(|reporter| *reporter.id() != node.id) {
-                continue;
-            }
-
+        for member in serving().filter(|member| member.info.weight > 0 && *member.id() == node.id) {
             let mut lacking = programs.lacking_on(&member.info);
             if lacking.iter().any(|kind| matches!(kind, PartitionKind::Entity(_))) {
                 lacking.retain(|kind| *kind != PartitionKind::Worker(WORKER_KIND));
@@ -302,7 +295,7 @@ impl LackReports {
         let report = |(actor, details): (ActorName, Vec<String>)| {
             actor_tracker.report(actor, Trouble::LacksKind, details.join("; "))
         };
-        self.troubles = details.into_iter().map(report).collect();
+        self.problems = details.into_iter().map(report).collect();
     }
 
     fn log(&mut self, lacking: Vec<ActorName>) {

@@ -10,14 +10,12 @@ use crate::node::arbiter::arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 
-const LOG_TARGET: &str = "tumen_actors::node::recovering";
-
 /// Begins the cluster's next generation with this node alone. The operator confirms with `stopped` that all unreachable
-/// members are stopped. With `gives_up` the recovery proceeds even if another reachable node has newer data.
+/// members are stopped. With `accepts_loss` the recovery proceeds even if another reachable node has newer data.
 pub(crate) async fn recover(
     parts: &Arc<Opaque<NodeParts>>,
     stopped: &BTreeSet<NodeName>,
-    gives_up: bool,
+    accepts_loss: bool,
 ) -> Result<Recovered, NotRecovered> {
     let _guard = parts.raft.recovery_lock.lock().await;
     let (survey, held, mut stored) = recovering::survey_remains(parts, LIST_REPLICAS_WITHIN).await?;
@@ -30,7 +28,7 @@ pub(crate) async fn recover(
     if !not_stopped.is_empty() {
         return Err(NotRecovered::NotStopped(not_stopped));
     }
-    if !gives_up && let Some(node) = survey.better.clone() {
+    if !accepts_loss && let Some(node) = survey.better.clone() {
         let partitions = survey.remains.iter().filter(|one| one.better.is_some()).count();
         return Err(NotRecovered::Better { node, partitions });
     }
@@ -40,7 +38,7 @@ pub(crate) async fn recover(
         claim = Some(arbitration::claim_for_operator(parts, arbitration, survey.lineage, &mut stored).await?);
     }
 
-    tracing::warn!(target: LOG_TARGET, stopped = %listed(stopped), gives_up, "operator ordered a recovery from this node");
+    tracing::warn!(stopped = %listed(stopped), accepts_loss, "operator ordered a recovery from this node");
     let recovered = recovering::begin_generation(parts, &survey, &held, stored, claim.as_ref()).await?;
     recovering::wait_until_serving(parts, recovered.lineage).await?;
     Ok(recovered)

@@ -19,8 +19,6 @@ use tokio::time::Instant;
 use tumen_core::cluster::arbiter::Record;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::consensus::slow_disks::SLOW_FROM;
-use tumen_core::cluster::deploys::release::Release;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::cluster::recovery::lost_majority::{self, HeldReplica, LEAP, Lineage, Remains};
@@ -50,6 +48,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// What is left of a cluster that has lost its majority, as seen by the node that would recover it alone.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Survey {
     /// The cluster's current generation, which the recovery would replace.
     pub lineage: Lineage,
@@ -79,6 +78,7 @@ pub struct Recovered {
 
 /// Why a cluster was not recovered. Nothing changed, unless the variant mentions a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum NotRecovered {
     /// The node is not isolated, or has not been isolated for long enough.
     #[error("no recovery is needed: {0}; nothing was changed")]
@@ -123,12 +123,12 @@ pub(crate) fn listed(nodes: &BTreeSet<NodeName>) -> String {
 /// Returns the cluster and the generation that this node belongs to, or has data of.
 pub(crate) fn lineage(parts: &NodeParts) -> Option<Lineage> {
     let from_snapshot = parts.view.snapshots.newest().map(|snapshot| Lineage::from(&*snapshot));
-    let founded = || {
+    let bootstrapped = || {
         let applied = parts.raft.consensus().state().borrow().state.clone();
         let bootstrap = applied.bootstrap.as_ref()?;
         Some(Lineage { cluster: bootstrap.id, generation: bootstrap.generation })
     };
-    from_snapshot.or_else(founded).or_else(|| parts.runtime.replication.replicas().lineage())
+    from_snapshot.or_else(bootstrapped).or_else(|| parts.runtime.replication.replicas().lineage())
 }
 
 /// Returns advice for the operator, after this node has had no lease for so long that the majority may be lost
@@ -190,12 +190,6 @@ pub(crate) async fn survey_remains(
     let sessions = parts.transport.sessions();
     let reachable: BTreeSet<NodeName> = sessions.iter().map(|session| session.peer.node.clone()).collect();
     for node in &reachable {
-        let supports_recovery =
-            snapshot.member(node.as_str()).is_none_or(|member| member.info.release() >= Release::V0_1_1);
-        if !supports_recovery {
-            continue;
-        }
-
         match parts.leader_requests.send_to_node(node, ClusterRequest::ListReplicas, within).await {
             Some(Ok(ClusterReply::Replicas { has_lease: true, .. })) => {
                 return not_needed(&format!("{node} has its lease, so a majority of the voters works"));
@@ -214,7 +208,7 @@ pub(crate) async fn survey_remains(
     let mut damaged = BTreeMap::new();
     for member in &snapshot.members {
         let node = member.name();
-        if *node == parts.id.node || reachable.contains(node) && member.info.has(Feature::Supervision) {
+        if *node == parts.id.node || reachable.contains(node) {
             damaged.insert(node.clone(), parts.runtime.replication.repairs().damaged_on(node).await);
         }
     }

@@ -77,7 +77,7 @@ impl Runtime {
     }
 
     /// Probes the arbiter's places for the copy's parts, and returns the error if the arbiter rejects the access.
-    pub fn arbiter_parts_refusal(&self) -> BoxFuture<'_, Option<String>> {
+    pub fn arbiter_parts_rejection(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async {
             tokio::time::timeout(PROBE_WITHIN, self.copy_client()?.store.find_rejection()).await.ok()?
         })

@@ -31,17 +31,17 @@ impl Runtime {
         let lagging = parts.view.lagging.lock().clone();
         let view = self.configuration().view();
 
-        let mut cut_links = BTreeSet::new();
+        let mut broken_links = BTreeSet::new();
         for reason in parts.view.link_reasons.borrow().iter() {
             if let Reason::LinkCut { links } = reason {
-                cut_links.extend(links.iter().map(|link| link.nodes.clone()));
+                broken_links.extend(links.iter().map(|link| link.nodes.clone()));
             }
         }
 
         Some(Facts {
             voters,
             active_voters,
-            cut_links,
+            broken_links,
             each_side_serves: parts.identity.each_side_serves(),
             ..Facts::of_replicas(snapshot, reached, lagging, view.configuration())
         })

@@ -13,6 +13,7 @@ use crate::node::recovery::recovering;
 
 /// Why a node is not ready to serve. The node keeps trying automatically.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum NotReady {
     /// The node has not received a snapshot (the committed partition assignment) yet.
     #[error("this node has no snapshot yet: {0}")]
@@ -96,7 +97,7 @@ impl Runtime {
             let reason = parts
                 .runtime
                 .lease
-                .refusal()
+                .rejection()
                 .map_or_else(|| "no leader has answered yet".to_owned(), |reason| reason.to_string());
             recovering::recovery_hint(parts)
                 .map_or_else(|| reason.clone(), |hint| format!("{reason}; {hint}"))

@@ -94,7 +94,7 @@ impl ConcurrencyLimit {
         let recent = Totals {
             granted: totals.granted - before.granted,
             waited: totals.waited - before.waited,
-            refused: totals.refused - before.refused,
+            rejected: totals.rejected - before.rejected,
             busy: totals.busy.saturating_sub(before.busy),
         };
 

@@ -21,10 +21,10 @@ pub(crate) struct Handler {
 
 impl Threads {
     /// Returns whether a call with this much time left is shed, because of the waits that would follow its first step.
-    pub(crate) fn refuses_to_begin(&self, line: RunQueueId, within: Duration) -> bool {
+    pub(crate) fn rejects_beginning(&self, line: RunQueueId, within: Duration) -> bool {
         let line = line.later();
         self.is_long(line)
-            && self.begun.lock().get_mut(&line.0).is_some_and(|begun| begun.refuses(self.now(), within))
+            && self.begun.lock().get_mut(&line.0).is_some_and(|begun| begun.rejects(self.now(), within))
     }
 
     /// Returns whether a handler of this method may be late only because its later steps have waited.

@@ -137,7 +137,7 @@ impl PartitionWorker {
                 continue;
             }
             // The sender has mistaken this kind for a replicated one. After this error, it resends the cast on its own.
-            if delivery.batch_place.is_some() {
+            if delivery.batch_position.is_some() {
                 context.reply(delivery, Err(CallError::NotReady));
                 continue;
             }
@@ -351,8 +351,8 @@ impl PartitionWorker {
                 continue;
             }
 
-            let batch_place = delivery.batch_place.as_deref().copied();
-            if batch_place.is_some_and(|place| !cast_order.admit(context.now, place)) {
+            let batch_position = delivery.batch_position.as_deref().copied();
+            if batch_position.is_some_and(|place| !cast_order.admit(context.now, place)) {
                 context.reply(&mut delivery, Err(CallError::NotReady));
                 continue;
             }
@@ -389,7 +389,7 @@ impl PartitionWorker {
             turn.measure(&mut delivery, took);
 
             let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
-            if has_succeeded && let Some(place) = batch_place {
+            if has_succeeded && let Some(place) = batch_position {
                 cast_order.handle_succeeded(place);
             }
             if took >= LONG_FROM {
@@ -469,7 +469,7 @@ fn finish_replicated(
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     let changed = !changes.is_empty();
     delivery.seen = worker.take_seen();
-    let is_withheld = matches!(handled, Err(Interrupted::Failed(_) | Interrupted::Refused));
+    let is_withheld = matches!(handled, Err(Interrupted::Failed(_) | Interrupted::Rejected));
 
     let reply = match handled {
         Ok(reply) => reply,
@@ -484,7 +484,7 @@ fn finish_replicated(
         Err(err) => Err(context.handle_interrupted(err)),
     };
 
-    delivery.is_refused = reply.is_err() && (is_withheld || worker.has_refused());
+    delivery.is_rejected = reply.is_err() && (is_withheld || worker.has_rejected());
     let is_ok = reply.is_ok();
     let Err(err) = request.finish_at(context.now, delivery, changes, reply) else { return is_ok };
     if changed {
@@ -535,7 +535,7 @@ impl BatchContext {
     fn handle_interrupted(&mut self, reason: Interrupted) -> CallError {
         let error = reason.call_error();
         self.failure =
-            Some(reason).filter(|reason| !matches!(reason, Interrupted::Failed(_) | Interrupted::Refused));
+            Some(reason).filter(|reason| !matches!(reason, Interrupted::Failed(_) | Interrupted::Rejected));
         error
     }
 

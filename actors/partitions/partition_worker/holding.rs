@@ -15,7 +15,7 @@ use crate::calls::request_counters::BatchCounters;
 
 /// Once starts have been failing for this long, messages no longer wait. By then, the partition would have moved to a
 /// node where starts succeed.
-const REFUSE_AFTER: Duration = Duration::from_secs(4);
+const REJECT_AFTER: Duration = Duration::from_secs(4);
 /// Interval at which the deadlines of waiting messages are checked.
 const REVIEW_EVERY: Duration = Duration::from_millis(50);
 
@@ -33,7 +33,7 @@ impl PartitionWorker {
     /// Responds to the messages that should not wait any longer.
     pub(super) fn review_held(&self, state: &mut PartitionWorkerState) {
         let is_lasting =
-            state.failures.starts_fail_since.is_some_and(|since| since.elapsed() >= REFUSE_AFTER);
+            state.failures.starts_fail_since.is_some_and(|since| since.elapsed() >= REJECT_AFTER);
         if is_lasting || self.stop_signal.is_stopping() {
             return self.return_held(state);
         }

@@ -272,9 +272,9 @@ impl PartitionWorker {
         delay
     }
 
-    fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, reason: &str) {
+    fn report(&self, state: &mut PartitionWorkerState, problem: Trouble, reason: &str) {
         let reported =
-            self.supervised.actor_tracker().report(self.supervised.actor().clone(), trouble, reason);
+            self.supervised.actor_tracker().report(self.supervised.actor().clone(), problem, reason);
         state.failures.reported.replace(reported);
     }
 

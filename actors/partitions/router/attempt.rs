@@ -9,11 +9,10 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
-use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::RequestIdentity;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::control::SessionControl;
@@ -69,10 +68,6 @@ impl Router {
             };
         on_routed(&primary.node);
 
-        if call.is_too_new_for(primary, &table) {
-            return (table.version(), Err(CallError::Overloaded));
-        }
-
         let header = Header { fence, message: call.message, identity };
         let mut callers =
             if fence.partition.group == GroupId::Users { call_chain::current() } else { CallChain::EMPTY };
@@ -90,23 +85,19 @@ impl Router {
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
             self.send_local(id, header, call.body.clone(), extras, deadline)
         } else if let Some(extras) = extras {
-            let (message, body) = if table.reads_fields(primary) {
-                (WITH_HEADER, extras.wrap(call.message, &call.body))
-            } else {
-                old_header::wrap(&extras, call.message, call.body.clone(), primary, &table)
-            };
-            self.send_remote(&primary.node, id, Header { message, ..header }, &body, deadline)
+            let body = extras.wrap(call.message, &call.body);
+            self.send_remote(&primary.node, id, Header { message: WITH_HEADER, ..header }, &body, deadline)
         } else {
             self.send_remote(&primary.node, id, header, &call.body, deadline)
         };
         (table.version(), Ok(pending))
     }
 
-    /// Adds a call chain to a message for a child or a hosted actor, if there is a chain, all nodes can read it, and it
+    /// Adds a call chain to a message for a child or a hosted actor, if there is a chain and it
     /// fits into the message.
     #[inline]
     pub fn with_chain(&self, chain: &CallChain, message: MessageId, body: Bytes) -> (MessageId, Bytes) {
-        if chain.is_empty() || !self.routing_table().all_read_call_chains() {
+        if chain.is_empty() {
             return (message, body);
         }
         let chained = CallHeader { chain: chain.clone(), ..CallHeader::default() }.wrap(message, &body);
@@ -244,7 +235,9 @@ pub(crate) fn call_error_of(error: &LaneError) -> CallError {
         LaneError::PeerOverloaded | LaneError::NotSent(crate::transport::SendError::Overloaded) => {
             CallError::Overloaded
         }
-        LaneError::NotSent(crate::transport::SendError::TooLong { .. }) => refused(error.to_string()),
+        LaneError::NotSent(crate::transport::SendError::TooLong { .. }) => {
+            runtime_rejection(error.to_string())
+        }
         error if error.maybe_delivered() => CallError::Timeout { maybe_applied: true },
         _ => CallError::NotReady,
     }

@@ -19,7 +19,7 @@ use tumen_core::entities::watches::events::WATCH;
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::ids::{GroupId, NodeName, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
-use tumen_core::partitions::reject_reason::{RejectReason, refused};
+use tumen_core::partitions::reject_reason::{RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::erasure::ERASE;
@@ -51,8 +51,6 @@ pub(crate) struct Call<'a> {
     pub(super) key_details: Option<&'a KeyDetails>,
     /// Number in its [id](crate::caller), once a call of the application has begun.
     pub(super) number: Option<NonZeroU64>,
-    /// True if the message may have a movable id. See [`Call::is_too_new_for`].
-    pub(crate) began_without_old_nodes: bool,
 }
 
 impl Call<'_> {
@@ -316,7 +314,7 @@ impl Router {
         let rejected = |error| CallProgress::Other(Box::pin(std::future::ready(Err(error))));
         let len = call.body.len();
         if len > BODY_LEN_MAX {
-            return rejected(refused(format!(
+            return rejected(runtime_rejection(format!(
                 "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
             )));
         }
@@ -482,5 +480,5 @@ fn is_built_in(message: MessageId) -> bool {
 pub(super) fn no_deduplication_error() -> CallError {
     let reason = "the worker of this message has no replicated state, so it cannot detect duplicates by an \
                idempotency key; nothing changed";
-    refused(reason)
+    runtime_rejection(reason)
 }

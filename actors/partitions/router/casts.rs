@@ -28,8 +28,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::CallChain;
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -76,8 +74,6 @@ pub(super) struct Casts {
     /// The total size of the casts. It changes under the lock of the queues, and each call reads it.
     bytes: AtomicUsize,
     budget: Arc<QueueBudget>,
-    all_read_batches: AtomicBool,
-    all_read_runs: AtomicBool,
     /// The remaining budget for batches in flight, in KiB.
     batch_room: Semaphore,
     stopped: CancellationToken,
@@ -119,8 +115,6 @@ impl Casts {
             lines: Mutex::default(),
             bytes: AtomicUsize::new(0),
             budget,
-            all_read_batches: AtomicBool::new(false),
-            all_read_runs: AtomicBool::new(false),
             batch_room: Semaphore::new(BATCHES_KIB_MAX),
             stopped: CancellationToken::new(),
             is_stopped: AtomicBool::new(false),
@@ -137,19 +131,6 @@ impl Casts {
     #[inline]
     pub(super) fn has_queued(&self, partition: PartitionId, kind: usize) -> bool {
         !self.is_empty() && self.lines.lock().contains_key(&LineId { partition, kind: Some(kind) })
-    }
-
-    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
-        self.all_read_batches.store(snapshot.all_have(Feature::Batches), Ordering::Relaxed);
-        self.all_read_runs.store(snapshot.all_have(Feature::CastRuns), Ordering::Relaxed);
-    }
-
-    fn all_read_batches(&self) -> bool {
-        self.all_read_batches.load(Ordering::Relaxed)
-    }
-
-    fn all_read_runs(&self) -> bool {
-        self.all_read_runs.load(Ordering::Relaxed)
     }
 
     fn is_stopped(&self) -> bool {

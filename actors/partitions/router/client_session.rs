@@ -39,7 +39,7 @@ use tumen_core::{MonotonicTime, SortedMap};
 
 use super::call::{Call, EndedAttempt};
 use super::casts::LineId;
-use super::receiving::is_refused_unseen;
+use super::receiving::is_rejected_unseen;
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{CallOptions, Router, Target};
 use crate::calls::delivery::AttemptOutcome;
@@ -263,7 +263,7 @@ impl Router {
                 }
                 // The log may have the reply to the earlier attempt, which is worth waiting for.
                 AttemptOutcome::Reply(Err(failure))
-                    if retry_policy.maybe_applied && is_refused_unseen(&failure) =>
+                    if retry_policy.maybe_applied && is_rejected_unseen(&failure) =>
                 {
                     CallError::NotReady
                 }
@@ -338,7 +338,6 @@ impl Router {
             position: None,
             key_details: None,
             number: None,
-            began_without_old_nodes: self.is_without_old_nodes(),
         };
         drop(self.send_attempt(&call, None, Deadline::after(options.within)));
     }
@@ -642,7 +641,7 @@ impl ClientSession {
                 | CallError::Fenced { .. }
                 | CallError::Timeout { .. },
             ) => inner.client.handle_open_lost(nonce),
-            Err(failure) => inner.client.handle_open_refused(nonce, &failure),
+            Err(failure) => inner.client.handle_open_rejected(nonce, &failure),
         };
         inner.apply_actions(actions)
     }

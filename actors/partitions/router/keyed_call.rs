@@ -81,7 +81,6 @@ impl Router {
             position,
             key_details: Some(&details),
             number: None,
-            began_without_old_nodes: self.is_without_old_nodes(),
         })
         .await
     }

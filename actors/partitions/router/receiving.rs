@@ -43,8 +43,6 @@ impl Serve for Router {
         let mut positions = foldhash::HashMap::with_capacity(expected);
         let now = self.now();
         let arrived_at = tokio::time::Instant::now();
-        let callers = self.shared.lease_guard.actor_tracker().callers();
-        let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
             let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
@@ -54,7 +52,6 @@ impl Serve for Router {
             };
 
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
-            delivery.reads_fields = reads_fields;
             delivery.arrived_at = Some(arrived_at);
             if let Err(rejection) = delivery.unwrap_header() {
                 delivery.reply(Err(rejection));
@@ -129,7 +126,7 @@ impl Router {
         };
 
         if !self.shared.lease_guard.is_open_at(now) {
-            return Err(self.shared.lease_guard.refusal());
+            return Err(self.shared.lease_guard.rejection());
         }
         Ok(slot)
     }
@@ -141,15 +138,13 @@ impl Router {
     }
 
     /// Returns true if this message changes a replicated worker, and so needs a request identity. A caller that
-    /// mistakes it for a query would retry it after a failover, and it would be applied twice. Callers without
-    /// `Feature::Trees` can't act on a rejection, so their calls still run.
+    /// mistakes it for a query would retry it after a failover, and it would be applied twice.
     #[inline]
     fn needs_identity(&self, group: GroupId, kind: usize, message: MessageId) -> bool {
         let kinds = &self.shared.kinds.users;
         group == GroupId::Users
             && kinds.iter().nth(kind).is_some_and(|kind| kind.is_replicated() && !kind.runs_entities())
             && kinds.known_handling(message) == Some(DuplicateHandling::AppliedOnce)
-            && self.shared.routing_table.load().all_repeat_with_identity()
     }
 
     /// Index of the kind on this node that handles messages of this type.
@@ -199,7 +194,7 @@ impl Router {
             task::spawn(async move { drop(task::spawn_blocking(erase).await) });
             return None;
         }
-        if matches!(delivery.message, backup::CUT | backup::KEYS | backup::RENEW) {
+        if matches!(delivery.message, backup::CONSISTENT_SNAPSHOT | backup::KEYS | backup::RENEW) {
             self.serve_for_backup(&slot, delivery);
             return None;
         }
@@ -218,10 +213,10 @@ impl Router {
 }
 
 /// Returns whether the primary has rejected an attempt without checking its log for an earlier attempt.
-pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
+pub(super) fn is_rejected_unseen(failure: &CallError) -> bool {
     let CallError::Rejected(failure) = failure else { return false };
     failure.source.is_none()
-        && matches!(failure.refusal(), Some(RejectReason::NotRunning | RejectReason::NoWorker(_)))
+        && matches!(failure.rejection(), Some(RejectReason::NotRunning | RejectReason::NoWorker(_)))
 }
 
 /// Handles [`ERASE`].
@@ -235,7 +230,7 @@ fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
 #[inline]
 pub(super) fn is_for_slot(delivery: &Delivery) -> bool {
     matches!(delivery.message, LIST_WORKERS | DESCRIBE | ERASE | restore::CONFIRM | restore::UNREGISTERED)
-        || matches!(delivery.message, backup::CUT | backup::KEYS | backup::RENEW)
+        || matches!(delivery.message, backup::CONSISTENT_SNAPSHOT | backup::KEYS | backup::RENEW)
         || delivery.is_session_request()
 }
 
@@ -243,8 +238,8 @@ pub(super) fn is_for_slot(delivery: &Delivery) -> bool {
 /// `NotReady`.
 pub(super) fn deliver(slot: &WorkerSlot, kind: usize, deliveries: Vec<Delivery>) {
     let Some(mailbox) = slot.workers().get(kind) else { return };
-    for refused in mailbox.deliver(deliveries) {
-        refused.reply(Err(CallError::Overloaded));
+    for rejected in mailbox.deliver(deliveries) {
+        rejected.reply(Err(CallError::Overloaded));
     }
 }
 

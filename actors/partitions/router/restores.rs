@@ -49,14 +49,14 @@ impl Router {
         }
 
         let Some(log) = slot.log() else { return delivery.reply(Err(CallError::NotReady)) };
-        if delivery.message == backup::CUT {
+        if delivery.message == backup::CONSISTENT_SNAPSHOT {
             let Ok((id, step)) = codec::decode(&body, body.len()) else {
                 return delivery.reply(Err(malformed()));
             };
             let partition = slot.fence().partition;
             // Only user partitions take turns. A directory is small, and the name tables wait for it.
             let turns = (partition.group == GroupId::Users).then(|| Arc::clone(&self.shared.copy_turns));
-            return slot.cuts.handle(log, partition, turns, id, step, delivery);
+            return slot.consistent_snapshots.handle(log, partition, turns, id, step, delivery);
         }
 
         match codec::decode(&body, body.len()) {

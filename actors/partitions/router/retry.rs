@@ -98,7 +98,7 @@ impl RetryPolicy {
 /// Returns whether this node has been without a lease for so long that callers receive `NoQuorum`. The lease guard
 /// tolerates a short interruption, such as an election.
 fn is_isolated(lease_guard: &LeaseGuard, version: Version) -> bool {
-    !lease_guard.is_open() && lease_guard.refusal() == CallError::NoQuorum && version > Version::ZERO
+    !lease_guard.is_open() && lease_guard.rejection() == CallError::NoQuorum && version > Version::ZERO
 }
 
 /// Returns a call's final error, given the failure of its last attempt.

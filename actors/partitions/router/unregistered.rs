@@ -154,7 +154,6 @@ impl Router {
                 position: None,
                 key_details: None,
                 number: None,
-                began_without_old_nodes: false,
             };
             let description: Description = match self.execute(call).await {
                 Ok(reply) => codec::decode(&reply, codec::FRAME_LEN_MAX)

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Generation, NodeName, PartitionId};
 use tumen_core::partitions::damage::RowsReply;
 use tumen_core::partitions::identity::LogPosition;
@@ -51,10 +50,6 @@ enum Outcome {
 }
 
 impl Laggards {
-    pub(super) fn contains(&self, node: &NodeName) -> bool {
-        self.0.contains_key(node)
-    }
-
     fn may_catch_up(&mut self, now: MonotonicTime, node: &NodeName, position: LogPosition) -> bool {
         let known = self.0.entry(node.clone()).or_insert(Standstill { position, since: now });
         if known.position != position {
@@ -90,10 +85,7 @@ impl Repairs {
                 continue;
             }
 
-            let outcome = match member.info.has(Feature::Repairs) {
-                true => self.fetch_from(disk, replica, node, snapshot.generation, &gaps.missing).await?,
-                false => Outcome::Open("runs an older version of tumen"),
-            };
+            let outcome = self.fetch_from(disk, replica, node, snapshot.generation, &gaps.missing).await?;
             match outcome {
                 Outcome::Open(reason) => obstacles.push(format!("{node} {reason}")),
                 Outcome::Outdated(position) if laggards.may_catch_up(self.local.now(), node, position) => {

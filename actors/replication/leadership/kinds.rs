@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::encoding::Encoding;
 use tumen_core::ids::{GroupId, Kind};
 use tumen_core::partitions::entry::{KindId, KindIndex};
 use tumen_core::partitions::request::MessageId;
@@ -12,13 +11,11 @@ use tumen_core::partitions::request::MessageId;
 use crate::calls::ClusterKinds;
 use crate::calls::state_machine::StateMachineFactory;
 use crate::calls::worker::{Kinds, KindsByGroup, WorkerFactory};
-use crate::compat::encoding::CommonEncoding;
 
 /// The replicated kinds of one group in this program.
 #[derive(Clone)]
 pub(crate) struct ReplicatedKinds {
     kinds: Arc<[ReplicatedKind]>,
-    common_encoding: CommonEncoding,
     /// `None`: every program has the same kinds in this group.
     cluster_kinds: Option<ClusterKinds>,
 }
@@ -28,7 +25,6 @@ pub(crate) struct ReplicatedKinds {
 pub(crate) struct ReplicatedKindsByGroup {
     users: ReplicatedKinds,
     names: ReplicatedKinds,
-    common_encoding: CommonEncoding,
     cluster_kinds: ClusterKinds,
 }
 
@@ -41,19 +37,13 @@ impl ReplicatedKindsByGroup {
     }
 
     pub(crate) fn new(kinds: &KindsByGroup, cluster_kinds: ClusterKinds) -> Self {
-        let common_encoding = CommonEncoding::default();
-        let users = ReplicatedKinds::new(&kinds.users, common_encoding.clone(), Some(cluster_kinds.clone()));
-        let names = ReplicatedKinds::new(&kinds.names, common_encoding.clone(), None);
-        Self { users, names, common_encoding, cluster_kinds }
+        let users = ReplicatedKinds::new(&kinds.users, Some(cluster_kinds.clone()));
+        let names = ReplicatedKinds::new(&kinds.names, None);
+        Self { users, names, cluster_kinds }
     }
 
     pub(crate) const fn cluster_kinds(&self) -> &ClusterKinds {
         &self.cluster_kinds
-    }
-
-    /// The present encoding of states, changes and messages.
-    pub(crate) const fn common_encoding(&self) -> &CommonEncoding {
-        &self.common_encoding
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -71,7 +61,7 @@ pub(crate) struct ReplicatedKind {
 }
 
 impl ReplicatedKinds {
-    fn new(kinds: &Kinds, common_encoding: CommonEncoding, cluster_kinds: Option<ClusterKinds>) -> Self {
+    fn new(kinds: &Kinds, cluster_kinds: Option<ClusterKinds>) -> Self {
         let replicated = kinds.iter().filter_map(|kind| match &kind.factory {
             WorkerFactory::Replicated(factory) => {
                 let messages = kind.messages.as_slice().into();
@@ -82,27 +72,12 @@ impl ReplicatedKinds {
             }
             WorkerFactory::Unreplicated(_) => None,
         });
-        Self { kinds: replicated.collect(), common_encoding, cluster_kinds }
+        Self { kinds: replicated.collect(), cluster_kinds }
     }
 
     /// The kinds in the order of their [`KindIndex`] in this program.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ReplicatedKind> {
         self.kinds.iter()
-    }
-
-    /// The encoding that every member can read.
-    pub(crate) fn encoding(&self) -> Encoding {
-        self.common_encoding.get()
-    }
-
-    /// True once the cluster has switched its data format.
-    pub(crate) fn has_tables(&self) -> bool {
-        self.common_encoding.has_tables()
-    }
-
-    /// True while every member reads tables as streams of rows.
-    pub(crate) fn has_streams(&self) -> bool {
-        self.common_encoding.has_streams()
     }
 
     /// The table of kind ids for the group's data, if this node knows it.

@@ -87,7 +87,10 @@ impl UncountedReplicas {
             && report.record.life_on(&self.local.me).is_none()
             && present >= assignment.copies.len().min(REPLACEMENTS_MIN);
         if is_replaced
-            && !self.replicas.get(partition).is_some_and(|replica| is_given_up(&snapshot, &replica))
+            && !self
+                .replicas
+                .get(partition)
+                .is_some_and(|replica| has_failed_permanently(&snapshot, &replica))
         {
             unneeded.remove(at);
             self.driver.delete_replica(partition);
@@ -142,7 +145,7 @@ impl UncountedReplicas {
 }
 
 /// Returns whether a replica has entries whose loss an operator has accepted.
-pub(in crate::replication) fn is_given_up(snapshot: &Snapshot, replica: &LocalReplica) -> bool {
+pub(in crate::replication) fn has_failed_permanently(snapshot: &Snapshot, replica: &LocalReplica) -> bool {
     // Check `is_counted` first, because the record of losses can be long, and a failover calls this for each partition.
     !is_counted(snapshot, &replica.contents())
         && has_abandoned_entries(snapshot, &AcceptedLosses::recorded_in(snapshot), replica)
@@ -150,7 +153,7 @@ pub(in crate::replication) fn is_given_up(snapshot: &Snapshot, replica: &LocalRe
 
 fn has_abandoned_entries(snapshot: &Snapshot, losses: &AcceptedLosses, replica: &LocalReplica) -> bool {
     let held = replica.contents();
-    !is_counted(snapshot, &held) && losses.gave_up(held.partition, held.last)
+    !is_counted(snapshot, &held) && losses.has_abandoned(held.partition, held.last)
 }
 
 fn is_counted(snapshot: &Snapshot, held: &HeldReplica) -> bool {

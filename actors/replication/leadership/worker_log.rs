@@ -9,7 +9,6 @@ use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::backup::KeyOrder;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
-use tumen_core::encoding::Encoding;
 use tumen_core::entities::messages::MessageLocation;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
 use tumen_core::partitions::entry::{Changes, KindId, KindIndex, LogEntry};
@@ -170,11 +169,6 @@ impl WorkerLog {
     #[inline]
     pub(crate) fn must_wait(&self) -> bool {
         self.must_wait.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether every member can read the count that follows a batch of sent messages.
-    pub(crate) fn counts_messages(&self) -> bool {
-        self.services.replicas.kinds().common_encoding().counts_messages()
     }
 
     /// Sends what was logged, and waits until nodes with little capacity allow further writes.
@@ -605,7 +599,7 @@ impl Drop for RunningRequest<'_> {
 fn mark_changed(reply: Reply) -> Reply {
     reply.map_err(|failure| match failure {
         failure if failure.maybe_changed() && !matches!(failure, CallError::Rejected(_)) => failure,
-        CallError::Rejected(mut failure) if failure.refusal().is_some() => {
+        CallError::Rejected(mut failure) if failure.rejection().is_some() => {
             failure.text = format!("it failed after it had changed something: {}", failure.reason());
             failure.cause = Cause::Plain;
             CallError::WorkerFailed(failure)
@@ -643,20 +637,12 @@ impl DurableLog for WorkerLog {
         })
     }
 
-    fn encoding(&self) -> Encoding {
-        self.services.replicas.kinds().common_encoding().get()
-    }
-
     fn check_capacity(&self) -> Result<(), CallError> {
         self.services.capacity.write_gate().check_capacity(self.fence.partition)
     }
 
     fn number_floor(&self) -> u64 {
         self.services.local.lease_guard.restore_pause().number_floor()
-    }
-
-    fn has_tables(&self) -> bool {
-        self.services.replicas.kinds().common_encoding().has_tables()
     }
 }
 

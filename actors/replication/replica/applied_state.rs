@@ -26,7 +26,7 @@ pub(super) struct AppliedState {
     has_replay: bool,
     hold: Option<Hold>,
     /// The last sequence that may be applied until a backup has copied the state.
-    cut_end: Option<u64>,
+    copy_end: Option<u64>,
 }
 
 /// Position at which a state pauses.
@@ -50,7 +50,7 @@ impl AppliedState {
             is_partial: false,
             has_replay: false,
             hold: None,
-            cut_end: None,
+            copy_end: None,
         }
     }
 
@@ -142,7 +142,7 @@ impl AppliedState {
     ) -> u64 {
         let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
         let commit_index =
-            replica_log.commit_position().sequence.min(hold_end).min(self.cut_end.unwrap_or(u64::MAX));
+            replica_log.commit_position().sequence.min(hold_end).min(self.copy_end.unwrap_or(u64::MAX));
         if self.position.sequence >= commit_index {
             return 0;
         }
@@ -190,12 +190,12 @@ impl AppliedState {
         }
     }
 
-    pub(super) const fn cut_end(&self) -> Option<u64> {
-        self.cut_end
+    pub(super) const fn copy_end(&self) -> Option<u64> {
+        self.copy_end
     }
 
-    pub(super) const fn set_cut_end(&mut self, sequence: Option<u64>) {
-        self.cut_end = sequence;
+    pub(super) const fn set_copy_end(&mut self, sequence: Option<u64>) {
+        self.copy_end = sequence;
     }
 
     pub(super) fn held_since(&self) -> Option<MonotonicTime> {

@@ -29,12 +29,12 @@ impl LocalReplica {
     ) -> Result<(LogPosition, u64), CallError> {
         self.with(out, |inner, _, _| {
             let primary = PrimaryState::serving(inner.role.primary(), fence)?;
-            if inner.applied.cut_end().is_some() {
+            if inner.applied.copy_end().is_some() {
                 return Err(CallError::Overloaded);
             }
             let key_time = primary.key_time(now).ok_or(CallError::NotReady)?;
             let end = primary.logic.hold();
-            inner.applied.set_cut_end(Some(end.sequence));
+            inner.applied.set_copy_end(Some(end.sequence));
             Ok((end, key_time))
         })
     }
@@ -60,7 +60,7 @@ impl LocalReplica {
             let is_committed = inner.role.replica_log().commit_position().sequence >= end.sequence;
             if inner.applied.error().is_some()
                 || !is_committed
-                || inner.applied.cut_end() != Some(end.sequence)
+                || inner.applied.copy_end() != Some(end.sequence)
             {
                 return None;
             }
@@ -78,6 +78,6 @@ impl LocalReplica {
 
     /// Lets the state follow the log again.
     pub(crate) fn end_consistent_snapshot(&self, out: &mut ReplicaActions) {
-        self.with(out, |inner, _, _| inner.applied.set_cut_end(None));
+        self.with(out, |inner, _, _| inner.applied.set_copy_end(None));
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::Found;
 use tumen_core::time::MonotonicTime;
-use tumen_core::wire::{StableHasher, stable_hash};
+use tumen_core::wire::StableHasher;
 
 use super::{LocalReplica, ReplicaActions};
 use crate::replication::leadership::state::WithRows;
@@ -57,23 +57,20 @@ impl LocalReplica {
         }
 
         let shared = Arc::clone(inner.applied.state());
-        // Older versions hash the whole state snapshot.
-        let with_rows = if inner.kinds.has_streams() { WithRows::Resident } else { WithRows::All };
         drop(inner);
 
         let state = shared.lock();
         let applied = state.applied();
-        let bytes = state.snapshot_for_comparison(with_rows);
-        let rows = (with_rows == WithRows::Resident).then(|| state.table().committed().without_resident());
+        let bytes = state.snapshot_for_comparison(WithRows::Resident);
+        let rows = state.table().committed().without_resident();
         // The replica's lock comes before the state's.
         drop(state);
         self.with(out, |inner, _, _| inner.applied.end_hold());
 
-        match (bytes, rows) {
-            (Err(_), _) => Found::Missing,
-            (Ok(_), _) if applied != at => Found::Passed(applied),
-            (Ok(bytes), None) => Found::Hash(stable_hash(&bytes.join())),
-            (Ok(bytes), Some(rows)) => {
+        match bytes {
+            Err(_) => Found::Missing,
+            Ok(_) if applied != at => Found::Passed(applied),
+            Ok(bytes) => {
                 let mut hasher = StableHasher::new();
                 hasher.write_bytes(&bytes.join());
                 let is_intact = rows.hash(&mut hasher).is_ok() && self.table().damage().is_none();

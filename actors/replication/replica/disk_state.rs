@@ -5,15 +5,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::{
-    AckPolicy, DiskWrite, Phase, ReplicaLog, ReplicatedEntry, WriteNumber,
-};
+use tumen_core::partitions::replication::{AckPolicy, Phase, ReplicaLog, ReplicatedEntry, WriteNumber};
 
 use super::applied_state::AppliedState;
 use super::{ReplicaActions, Role};
 use crate::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
 use crate::replication::transfer::frames::SlottedReply;
-use crate::store::Batch;
 use crate::table::Sizes;
 
 /// The log grows by at least this many bytes or entries before the state is written again.
@@ -48,15 +45,13 @@ pub(crate) struct DiskUsage {
     pub(crate) log_len: u64,
     pub(crate) state_len: u64,
     /// True if a state snapshot would allow the log to be trimmed.
-    pub(crate) can_cut_log: bool,
+    pub(crate) can_trim_log: bool,
 }
 
 /// Tracks one replica's disk writes, and the responses that are waiting for them.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
     contents: StoredContents,
-    /// Changes that are not in the store yet: all writes since the last batch, merged into one.
-    unsaved: Option<DiskWrite<Bytes>>,
     /// The last write in a segment, unless an fsync has taken it over.
     unsynced: Option<WriteNumber>,
     written: WriteNumber,
@@ -107,7 +102,7 @@ impl DiskState {
             || replica_log.acks() == AckPolicy::AfterDisk
             || !self.held_replies.is_empty()
             || out.disk_write.is_some();
-        let has_changes = replica_log.has_writes() || self.unsaved.is_some() || self.unsynced.is_some();
+        let has_changes = replica_log.has_writes() || self.unsynced.is_some();
         if has_changes && !std::mem::replace(&mut self.is_queued, true) {
             out.disk_write = Some(is_urgent);
         }
@@ -120,18 +115,26 @@ impl DiskState {
         }
     }
 
-    /// Adds all changes to the journal. A replica's first write to the segments contains its whole log. Returns true if
-    /// the store was up to date before, and now isn't.
+    /// Adds all changes to the journal. A replica's first write to the segments contains its whole log.
     pub(super) fn write_to_journal(
         &mut self,
         partition: PartitionId,
         role: &mut Role,
         journal: &mut RecordBuffer,
-    ) -> bool {
-        if journal.segment.is_some() && self.contents.spans.oldest().is_none() {
+    ) {
+        if self.contents.spans.oldest().is_none() {
             role.request_whole_write();
         }
-        self.take_write(role).is_some_and(|write| self.add_to_journal(partition, write, journal))
+        if self.is_closed {
+            return;
+        }
+        let Some(write) = role.take_write() else { return };
+
+        let state = self.contents.state_at(write.snapshot_position);
+        journal.add(|bytes| records::encode_write(bytes, partition, &write, state));
+        self.contents.spans.add(journal.segment, &write);
+        self.log_len += len_of(&write.entries);
+        self.unsynced = Some(write.number);
     }
 
     /// Adds the whole log to a segment.
@@ -146,25 +149,6 @@ impl DiskState {
         role.request_whole_write();
         self.write_to_journal(partition, role, journal);
         self.log_len = log_len;
-    }
-
-    fn take_write(&self, role: &mut Role) -> Option<DiskWrite<Bytes>> {
-        if self.is_closed { None } else { role.take_write() }
-    }
-
-    /// Takes the log's changes for [`Self::put_unsaved`], unless the journal must have them first. Returns whether the caller
-    /// has to queue the replica for those that stay.
-    pub(super) fn collect_unsaved(&mut self, role: &mut Role, waits_for_journal: bool) -> bool {
-        if waits_for_journal {
-            return role.replica_log().has_writes()
-                && !self.is_closed
-                && !std::mem::replace(&mut self.is_queued, true);
-        }
-        self.is_queued = false;
-        if let Some(write) = self.take_write(role) {
-            self.add_unsaved(write);
-        }
-        false
     }
 
     /// Records that a batch has taken the replica, so that its next change queues it again.
@@ -202,48 +186,6 @@ impl DiskState {
             Some(after_lag) => *after_lag = acks,
             None => role.set_acks(acks),
         }
-    }
-
-    /// Adds a write to the journal. Returns true if the store has to receive the write, and was up to date before.
-    pub(crate) fn add_to_journal(
-        &mut self,
-        partition: PartitionId,
-        write: DiskWrite<Bytes>,
-        journal: &mut RecordBuffer,
-    ) -> bool {
-        let state = self.contents.state_at(write.snapshot_position);
-        journal.add(|bytes| records::encode_write(bytes, partition, &write, state));
-        if let Some(segment) = journal.segment {
-            self.contents.spans.add(segment, &write);
-            self.log_len += len_of(&write.entries);
-            // The segments have the whole log, so the store no longer needs the earlier writes.
-            self.unsaved = None;
-            self.unsynced = Some(write.number);
-            return false;
-        }
-        let is_first = self.unsaved.is_none();
-        self.add_unsaved(write);
-        is_first
-    }
-
-    /// Adds a write to those that are not in the store yet.
-    fn add_unsaved(&mut self, write: DiskWrite<Bytes>) {
-        match &mut self.unsaved {
-            Some(earlier) => records::merge_writes(earlier, write),
-            None => self.unsaved = Some(write),
-        }
-    }
-
-    /// Puts the changes that are not in the store yet into a batch. Returns the last write among them.
-    pub(crate) fn put_unsaved(
-        &mut self,
-        partition: PartitionId,
-        batch: Batch,
-    ) -> (Batch, Option<WriteNumber>) {
-        let Some(write) = self.unsaved.take() else { return (batch, None) };
-        let ticket = write.number;
-        self.log_len += len_of(&write.entries);
-        (self.contents.put(partition, &write, batch), Some(ticket))
     }
 
     /// Records that this write is on disk, and moves the responses that were waiting for it into `into`.
@@ -296,7 +238,6 @@ impl DiskState {
     /// Stops writing. The responses that are waiting for a write are dropped.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        self.unsaved = None;
         self.unsynced = None;
         self.held_replies.clear();
     }

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, LogEntry};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::erasure::Erase;
 use tumen_core::partitions::session::key_rows::{CopiedKey, ErasableReply, KeyClock, KeyRows, owner_of_row};
@@ -35,8 +35,6 @@ pub(super) struct LoggedRows {
 /// The keys of a primary, for one decision.
 pub(super) struct Keys<'a> {
     reader: Reader<'a>,
-    /// Before the switch of formats: whether the sessions have capacity for another key.
-    capacity_in_sessions: Option<bool>,
 }
 
 impl LoggedRows {
@@ -59,8 +57,8 @@ impl LoggedRows {
         self.overlay.log(position, self.kinds.changes_in(entry));
     }
 
-    pub(super) fn keys(&self, capacity_in_sessions: Option<bool>) -> Keys<'_> {
-        Keys { reader: self.table().read(), capacity_in_sessions }
+    pub(super) fn keys(&self) -> Keys<'_> {
+        Keys { reader: self.table().read() }
     }
 
     /// Returns the entries that delete expired keys, and that tell the next primary the age of the others.
@@ -110,7 +108,7 @@ impl LoggedRows {
         self.by_owner = None;
         let reader = self.overlay.table().read();
         if reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) == 0 {
-            return Err(refused(
+            return Err(runtime_rejection(
                 "a partition has no room for further idempotency keys; restore --without keys",
             ));
         }
@@ -122,7 +120,7 @@ impl LoggedRows {
         for key in keys.iter().filter(|key| Duration::from_millis(key.age_ms) < retention) {
             let owner_of = |key: &[u8]| owner_of_row(rows.get(key).or(reader.runtime_row(key))?);
             let row = key.to_row(self.clock.time(), at, owner_of);
-            let row = row.ok_or_else(|| refused("the record of an idempotency key is damaged"))?;
+            let row = row.ok_or_else(|| runtime_rejection("the record of an idempotency key is damaged"))?;
             rows.insert(row.key().to_vec(), row);
         }
         // The next primary would otherwise count from the youngest key, and so prolong the life of all.
@@ -196,7 +194,6 @@ impl KeyRows for Keys<'_> {
     }
 
     fn has_capacity(&self) -> bool {
-        self.capacity_in_sessions
-            .unwrap_or_else(|| self.reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) > 0)
+        self.reader.free_capacity(Part::Runtime, KEYS_LEN_MAX) > 0
     }
 }

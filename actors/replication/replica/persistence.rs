@@ -11,26 +11,15 @@ use super::disk_state::DiskUsage;
 use super::{DiskState, InMode, Inner, LocalReplica, ReplicaActions, Role, acks_of};
 use crate::replication::leadership::state::StateError;
 use crate::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
-use crate::store::Batch;
-
-/// A batch with a replica's changes.
-pub(crate) struct TakenWrite {
-    pub(crate) batch: Batch,
-    /// The last write among them.
-    pub(crate) ticket: Option<WriteNumber>,
-    /// True if changes stayed behind, for which the caller has to queue the replica.
-    pub(crate) must_queue: bool,
-}
 
 impl Journaled for LocalReplica {
-    fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool {
+    fn write_to_journal(&self, journal: &mut RecordBuffer) {
         let inner = &mut *self.lock();
-        let may_ack_before_disk = inner.may_ack_before_disk();
-        let Some(disk_state) = &mut inner.disk_state else { return false };
-        if is_saved_next {
-            disk_state.handle_dequeued();
+        if inner.may_ack_before_disk()
+            && let Some(disk_state) = &mut inner.disk_state
+        {
+            disk_state.write_to_journal(self.partition, &mut inner.role, journal);
         }
-        may_ack_before_disk && disk_state.write_to_journal(self.partition, &mut inner.role, journal)
     }
 
     fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber> {
@@ -88,26 +77,13 @@ impl LocalReplica {
             oldest_segment: contents.and_then(|contents| contents.spans.oldest()),
             log_len: log.wire_len() as u64,
             state_len: contents.map_or(0, StoredContents::state_len),
-            can_cut_log: inner.applied.error().is_none() && log.commit_position() > log.snapshot_position(),
+            can_trim_log: inner.applied.error().is_none() && log.commit_position() > log.snapshot_position(),
         }
     }
 
     /// Records that the state has to be written. Returns `false` if that was already known.
     pub(crate) fn request_state_write(&self) -> bool {
         self.lock().disk_state.as_mut().is_some_and(DiskState::request_state_write)
-    }
-
-    /// Adds the replica's changes to a batch for the store. With a journal, changes that are not in the journal yet
-    /// stay behind.
-    pub(crate) fn take_write(&self, has_journal: bool, batch: Batch) -> TakenWrite {
-        let inner = &mut *self.lock();
-        let waits_for_journal = has_journal && inner.may_ack_before_disk();
-        let Some(disk_state) = &mut inner.disk_state else {
-            return TakenWrite { batch, ticket: None, must_queue: false };
-        };
-        let must_queue = disk_state.collect_unsaved(&mut inner.role, waits_for_journal);
-        let (batch, ticket) = disk_state.put_unsaved(self.partition, batch);
-        TakenWrite { batch, ticket, must_queue }
     }
 
     /// Called once this write and all earlier ones are on disk.

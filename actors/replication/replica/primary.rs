@@ -264,7 +264,7 @@ impl PrimaryState {
         let commit_index = position_of(self.logic.own_replica(), self.logic.commit_index());
         let verdict = match &mut *identity {
             RequestIdentity::Keyed(keyed) => {
-                let keys = rows.keys(self.capacity_in_sessions());
+                let keys = rows.keys();
                 let note = key_note.take().map(|note| *note);
                 let checked = self.open_requests.check_keyed(sessions, &keys, commit_index, *keyed, note);
                 let verdict;
@@ -307,10 +307,10 @@ impl PrimaryState {
         // After a rejection, a retry runs the handler again, unless that would make a change twice.
         let may_run_again = !changed && !has_logged_steps && delivery.outside != Outside::Unrepeatable;
         let is_logged = match (&identity, &self.sessions) {
-            _ if delivery.is_refused && may_run_again => false,
+            _ if delivery.is_rejected && may_run_again => false,
             // Always log a batched cast. A retry would otherwise run again on the next primary, after the later casts
             // of its batch.
-            _ if delivery.batch_place.is_some() && reply.is_ok() => true,
+            _ if delivery.batch_position.is_some() && reply.is_ok() => true,
             (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),
             _ => changed,
         };
@@ -615,7 +615,7 @@ impl PrimaryState {
         self.append_all(fence, entries)
     }
 
-    /// Number of the idempotency keys from before the switch of formats. They are no rows, so their replies only expire.
+    /// Number of the idempotency keys from data formats 1 and 2. They are no rows, so their replies only expire.
     pub(crate) fn keys_in_sessions(&self) -> usize {
         self.sessions.as_ref().map_or(0, Sessions::keys_len)
     }
@@ -649,7 +649,7 @@ impl PrimaryState {
 
     /// Returns whether there is no capacity for another idempotency key.
     pub(crate) fn are_keys_full(&self) -> bool {
-        self.rows.as_ref().is_some_and(|rows| !rows.keys(self.capacity_in_sessions()).has_capacity())
+        self.rows.as_ref().is_some_and(|rows| !rows.keys().has_capacity())
     }
 
     /// Entries may have waited for what has happened at this time.
@@ -740,15 +740,6 @@ impl PrimaryState {
         }
     }
 
-    /// Before the switch of formats: whether the sessions have capacity for another idempotency key.
-    fn capacity_in_sessions(&self) -> Option<bool> {
-        let sessions = self.sessions.as_ref()?;
-        if self.kinds.has_tables() {
-            return None;
-        }
-        Some(!self.open_requests.are_keys_full(sessions))
-    }
-
     /// Appends an entry and records the request in it as executed.
     pub(crate) fn append(
         &mut self,
@@ -767,8 +758,7 @@ impl PrimaryState {
             let next = LogPosition::new(fence.epoch, self.logic.own_replica().last().sequence + 1);
             rows.clock.handle_time(now + maintenance_timer::skipped());
             rows.by_owner = None;
-            if self.kinds.has_tables()
-                && let Some((changes, reply)) = entry.changes_and_reply()
+            if let Some((changes, reply)) = entry.changes_and_reply()
                 && let Some(row) = self.open_requests.key_row(sessions, rows.clock.time(), next, keyed, reply)
             {
                 let is_deletion = reply.is_some() && deletions_in(&entry).next().is_some();

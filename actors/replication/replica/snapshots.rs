@@ -42,7 +42,7 @@ impl LocalReplica {
     pub(crate) fn checkpoint(
         &self,
         files: &Arc<TableFiles>,
-        first_lens: Option<&RangeInclusive<u64>>,
+        first_lens: &RangeInclusive<u64>,
         out: &mut ReplicaActions,
     ) -> Result<Checkpoint, StateError> {
         let table = self.read().applied.table().clone();
@@ -52,7 +52,7 @@ impl LocalReplica {
         let (position, parts, table) = self.serialise(out, |state| {
             let table = state.table().clone();
             let sizes = state.table().sizes();
-            if sizes.runs.is_none() && !first_lens.is_some_and(|lens| lens.contains(&sizes.buffered)) {
+            if sizes.runs.is_none() && !first_lens.contains(&sizes.buffered) {
                 return Ok((state.applied(), state.snapshot(WithRows::All)?, None));
             }
 
@@ -69,17 +69,13 @@ impl LocalReplica {
         Ok(Checkpoint { position, parts, stored })
     }
 
-    /// Takes the state for another replica. `has_streams`: that one can receive a stream of rows.
-    pub(crate) fn copy_state(
-        &self,
-        has_streams: bool,
-        out: &mut ReplicaActions,
-    ) -> Result<StateCopy, StateError> {
+    /// Takes the state for another replica.
+    pub(crate) fn copy_state(&self, out: &mut ReplicaActions) -> Result<StateCopy, StateError> {
         self.serialise(out, |state| {
             let position = state.applied();
             let table = state.table();
             let sizes = table.sizes();
-            let is_stream = sizes.runs.is_some() || has_streams && sizes.is_large();
+            let is_stream = sizes.runs.is_some() || sizes.is_large();
             let parts = state.snapshot(if is_stream { WithRows::Resident } else { WithRows::All })?;
             let rows = is_stream.then(|| CopiedRows {
                 rows: table.committed().without_resident(),

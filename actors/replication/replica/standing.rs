@@ -92,7 +92,7 @@ impl Standing {
             self.lag.handle_append(now, commit_index, reply);
         }
         // A primary that was rejected may not know which replicas are counted now.
-        if !matches!(reply, Reply::Refused { .. }) {
+        if !matches!(reply, Reply::Rejected { .. }) {
             self.in_sync_store_id = in_sync_store_id;
         }
     }

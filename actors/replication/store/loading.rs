@@ -20,24 +20,23 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
 use tumen_core::storage::MemoryBudget;
 use tumen_core::time::MonotonicTime;
-use tumen_storage::compat::run_files::{self, MissingWrites};
+use tumen_storage::migrations::run_files;
 
 use super::journal::replay::{self, Found, Replayed};
 use super::journal::segments::{self, Manifest};
-use super::records::{self, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
+use super::records::{self, DISTRUSTED_KEY, Damage, ReadError, StoredReplica};
 use super::states::NamedFiles;
 use super::trimming::Trimming;
 use super::{Disk, Journal, SyncedWrites, rebuilding, remnants, setting_aside, snapshot};
 use crate::calls::ClusterKinds;
 use crate::calls::worker::KindsByGroup;
 use crate::clock::{self, Clock};
+use crate::migrations::run_files::missing_changes;
 use crate::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
 use crate::replication::leadership::state::{ReplicatedState, StateError};
 use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::state_parts::StateImage;
-use crate::store::{
-    Batch, DataDir, JournalPosition, Keyspace, PreviousExit, REPLICAS_FILE_NAME, Store, StoreError,
-};
+use crate::store::{Batch, DataDir, Keyspace, PreviousExit, REPLICAS_FILE_NAME, Store, StoreError};
 use crate::table::{Rows, Stored, TableFiles};
 use crate::task;
 
@@ -219,16 +218,14 @@ pub(super) async fn open(
         task::spawn_blocking(read).await.map_err(|panicked| LoadFailure::Fatal(panicked.to_string()))??
     };
 
-    if disk.has_segments() {
-        replicas.values().for_each(|replica| disk.queue_write(replica, false));
-        confirm_writes(disk.save().await?);
-        if !cleanup.is_empty() {
-            disk.store.write(cleanup).await?;
-        }
-        // The disk has the records that name the open files.
-        disk.files.remove_unopened()?;
-        disk.trim(|| replicas.values().cloned().collect()).await?;
+    replicas.values().for_each(|replica| disk.queue_write(replica, false));
+    confirm_writes(disk.save().await?);
+    if !cleanup.is_empty() {
+        disk.store.write(cleanup).await?;
     }
+    // The disk has the records that name the open files.
+    disk.files.remove_unopened()?;
+    disk.trim(|| replicas.values().cloned().collect()).await?;
 
     // This comes last, so that repeated starts that fail share one copy and don't fill the disk.
     setting_aside::handle_started(&disk.journal.dir)?;
@@ -250,7 +247,7 @@ struct Reader {
     store: Store,
     files: Arc<TableFiles>,
     named_files: NamedFiles,
-    /// `None` before the switch of formats.
+    /// `None`: the directory is new, or has format 1 or 2.
     manifest: Option<Manifest>,
     segments: Replayed,
     /// Set if the journal may be missing entries that no fsync has covered, with the reason.
@@ -300,13 +297,15 @@ impl Reader {
             reader.distrust("an earlier start found that the replicas went back in time");
         }
         reader.check_segments(has_crashed)?;
-        if has_crashed && reader.has_logs_in_store() {
+        // A conversion forgets the run files in its first commit, when the store has their contents.
+        let has_applied_run_files = reader.manifest.is_some() && reader.store.journal_position().is_none();
+        if has_crashed && reader.has_logs_in_store() && !has_applied_run_files {
             reader.apply_run_files()?;
         }
         Ok(reader)
     }
 
-    /// Returns whether replicas may have the format before the switch.
+    /// Returns whether replicas may still have format 1 or 2.
     fn has_logs_in_store(&self) -> bool {
         self.manifest.as_ref().is_none_or(|manifest| manifest.is_migrating && !self.segments.has_gap)
     }
@@ -559,10 +558,7 @@ impl Reader {
                 cleanup.remove(Keyspace::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
         }
 
-        let (journal, trimming) = match self.manifest.take() {
-            Some(manifest) => self.continue_segments(manifest).map(|(journal, it)| (journal, Some(it)))?,
-            None => (self.begin_run_files(&replicas, std::mem::take(&mut cleanup))?, None),
-        };
+        let (journal, trimming) = self.continue_segments(!in_store.is_empty())?;
         damaged
             .iter()
             .filter(|partition| !replicas.contains_key(*partition))
@@ -578,8 +574,21 @@ impl Reader {
     }
 
     /// Starts the journal of this run in a new segment.
-    fn continue_segments(&mut self, mut manifest: Manifest) -> Result<(Journal, Trimming), LoadFailure> {
+    /// If that is the first segment, the logs that the store has (`has_logs`) move into it
+    /// before the node starts.
+    fn continue_segments(&mut self, has_logs: bool) -> Result<(Journal, Trimming), LoadFailure> {
         let Replayed { records, next_segment, .. } = self.segments;
+        let is_first = self.manifest.is_none();
+        let next_segment = if is_first { 1 } else { next_segment };
+        let mut manifest = self.manifest.take().unwrap_or_else(|| Manifest {
+            salt: clock::random_u64(),
+            first: 1,
+            last: 1,
+            records: 0,
+            machine_boot: String::new(),
+            is_migrating: has_logs,
+        });
+
         let lens = std::mem::take(&mut self.segments.lens);
         // Create the file first, because a start treats a segment that is in the manifest but not on disk as damage.
         let file = segments::create(&self.dir, next_segment)?;
@@ -588,46 +597,24 @@ impl Reader {
         // Until the new store ids are on disk, a crash must not bring back the retired ones.
         manifest.machine_boot =
             if self.is_whole() { self.dir.machine_boot().unwrap_or_default() } else { String::new() };
-        let batch = if self.segments.has_gap {
+        let mut batch = if self.segments.has_gap {
             // No replica relies on the missing records.
             self.store.put_records_unknown(manifest.put(Batch::new()))
         } else {
             self.store.put_records_at_open(records, manifest.put(Batch::new()))
         };
+        if is_first {
+            batch = self.store.put_journal_position(None, self.store.put_segments_format(batch));
+        }
         self.store.write_blocking(&batch)?;
+        // A crash or a power cut may have kept the files of a complete conversion.
+        if is_first || !manifest.is_migrating {
+            run_files::remove_all(&self.dir);
+        }
         // The mark goes after that write. Otherwise a start after a crash in between would trust the journal (K2).
         segments::failed_sync(&self.dir).clear()?;
-        let journal =
-            Journal::with_segments(self.dir.clone(), self.store.boot(), &manifest, file, records, lens)?;
+        let journal = Journal::with_segments(self.dir.clone(), &manifest, file, records, lens)?;
         Ok((journal, Trimming { manifest, intact_from: 0 }))
-    }
-
-    /// Starts this run's journal, before the switch of formats. One commit makes the store refer to the journal, and
-    /// writes `batch` and the replicas' new store ids. Otherwise a crash in between would bring back retired store ids.
-    fn begin_run_files(
-        &self,
-        replicas: &BTreeMap<PartitionId, Arc<LocalReplica>>,
-        mut batch: Batch,
-    ) -> Result<Journal, LoadFailure> {
-        let run = self.store.boot();
-        let mut writes = Vec::new();
-        let journal = Journal::with_run_files(self.dir.clone(), run)?;
-        if !self.is_whole() {
-            for replica in replicas.values() {
-                let taken = replica.take_write(false, batch);
-                batch = taken.batch;
-                writes.extend(taken.ticket.map(|ticket| (Arc::clone(replica), ticket)));
-            }
-        }
-        let followed = JournalPosition { boot: run, records: 0 };
-        // A mark counts no records of run files.
-        let batch = self.store.put_records_at_open(0, batch);
-        self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
-        confirm_writes(writes);
-        // Remove the previous run's files last, because a start after a crash needs them until the store refers to this
-        // run.
-        run_files::remove_except(&self.dir, Some(run));
-        Ok(journal)
     }
 }
 
@@ -636,27 +623,6 @@ fn confirm_writes(writes: SyncedWrites) {
     for (replica, ticket) in writes {
         replica.handle_written(MonotonicTime::ZERO, ticket, &mut ReplicaActions::default());
     }
-}
-
-/// Creates a batch with the changes that are in the journal, but not in the store.
-pub(super) fn missing_changes(store: &Store, missing: MissingWrites) -> Result<Batch, LoadFailure> {
-    let mut batch = Batch::new();
-    for (partition, (write, state)) in missing {
-        let mut contents = match records::read_replica(store, partition) {
-            Ok(found) => found.map(|found| found.contents).unwrap_or_default(),
-            // A new replica whose state was written before its record. If more is missing, reading the replica will
-            // show it.
-            Err(ReadError::Damaged(Damage::Missing("records"))) => StoredContents::default(),
-            // Reading the replica finds the damage again and restores it from the others.
-            Err(ReadError::Damaged(_)) => continue,
-            Err(error) => return Err(error.into()),
-        };
-        if let Some(state) = state {
-            contents.adopt_state(write.snapshot_position, state);
-        }
-        batch = contents.put(partition, &write, batch);
-    }
-    Ok(batch)
 }
 
 fn unreadable_message(partition: PartitionId, reason: &str) -> String {

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 
@@ -66,9 +65,6 @@ pub(in crate::replication) async fn run(
     through: &BTreeMap<PartitionId, LogPosition>,
 ) -> Vec<String> {
     let Some(disk) = parts.storage.disk() else { return Vec::new() };
-    if !disk.has_segments() {
-        return vec![needs_upgrade("a purge")];
-    }
 
     let mut purge = Purge { parts, disk, patience: PATIENCE };
     let mut left = Vec::new();
@@ -111,13 +107,13 @@ impl Purge<'_> {
         }
 
         self.write_state(replica).await?;
-        let cut_log = || {
+        let trim_log = || {
             self.parts
                 .driver
                 .drive(replica, |out| replica.drop_saved_entries(self.parts.local.now(), 0, out));
             if replica.log_start() >= through { Ok(()) } else { Err(Obstacle::LogNeeded) }
         };
-        self.wait_for(cut_log).await?;
+        self.wait_for(trim_log).await?;
 
         self.merge_runs(replica).await?;
         if replica.has_replay() { Err(Obstacle::OtherVersion) } else { Ok(()) }
@@ -150,11 +146,11 @@ impl Purge<'_> {
 
     /// Trims until the directory has none of the current segments, and none of the files that the tables no longer use.
     async fn remove_old_files(&self) -> Result<(), Obstacle> {
-        let mut first = 0;
-        if let Some(trimming) = &mut *self.disk.trimming.lock().await {
-            first = trimming.manifest.last + 1;
-            trimming.intact_from = first;
-        }
+        let first = {
+            let mut trimming = self.disk.trimming.lock().await;
+            trimming.intact_from = trimming.manifest.last + 1;
+            trimming.intact_from
+        };
 
         let (_, mut old) = self.list_files().await?;
         let deadline = Instant::now() + PATIENCE;

@@ -6,7 +6,7 @@
 //! | manifest | The segments themselves show what followed it |
 //! | snapshot | The cluster sends the newest one |
 //!
-//! That is not true of the logs before the switch of formats, so they are left out.
+//! That is not true of the logs of data format 2, so they are left out.
 
 use std::fs;
 use std::io;

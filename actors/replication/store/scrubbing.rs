@@ -22,9 +22,7 @@ impl Disk {
     pub(in super::super) async fn scrub(&self, replicas: &[Arc<LocalReplica>]) -> io::Result<()> {
         // The lock must be released at the end of this statement. Otherwise no segment could be started or freed during
         // the whole scrub.
-        let Some(salt) = self.trimming.lock().await.as_ref().map(|it| it.manifest.salt) else {
-            return Ok(());
-        };
+        let salt = self.trimming.lock().await.manifest.salt;
 
         let mut damaged = self.damaged_states().await?;
         if !damaged.is_empty() {
@@ -43,7 +41,7 @@ impl Disk {
             let is_intact =
                 task::spawn_blocking(move || replay::is_intact(&dir, salt, number, len)).await??;
             if !is_intact
-                && let Some(trimming) = &mut *self.trimming.lock().await
+                && let mut trimming = self.trimming.lock().await
                 // The segment may have been freed in the meantime.
                 && number >= trimming.manifest.first
             {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tumen_core::ids::PartitionId;
 use tumen_core::table::KeyRange;
-use tumen_storage::compat::run_files;
+use tumen_storage::migrations::run_files;
 
 use super::journal::{end_mark, segments};
 use super::records::{self, RecordBuffer, StateRecord};
@@ -135,7 +135,7 @@ impl Disk {
         clock: Clock,
         replicas: Vec<Arc<LocalReplica>>,
         reason: String,
-        given_up: Option<AbandonedRows>,
+        abandoned: Option<AbandonedRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         if !self.is_real() {
             return Ok(None);
@@ -143,7 +143,7 @@ impl Disk {
         // Under this lock the trimming deletes no state, and only one is in memory.
         let _trimming = self.trimming.lock().await;
         let this = Arc::clone(self);
-        task::spawn_blocking(move || this.set_aside_blocking(clock, &replicas, &reason, given_up.as_ref()))
+        task::spawn_blocking(move || this.set_aside_blocking(clock, &replicas, &reason, abandoned.as_ref()))
             .await
             .unwrap_or(Err(StoreError::Closed))
     }
@@ -153,14 +153,14 @@ impl Disk {
         clock: Clock,
         replicas: &[Arc<LocalReplica>],
         reason: &str,
-        given_up: Option<&AbandonedRows>,
+        abandoned: Option<&AbandonedRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         if !self.is_real() || replicas.is_empty() {
             return Ok(None);
         }
         let write = |to: &Path| {
             self.write_replicas(replicas, to, clock)?;
-            given_up.map_or(Ok(()), |rows| rows.write(to))
+            abandoned.map_or(Ok(()), |rows| rows.write(to))
         };
         let aside = set_aside::create(&self.journal.dir.path_of(""), "replica", reason, write)
             .map_err(|error| self.failure_of(format!("a replica cannot be set aside: {error}")))?;

@@ -15,7 +15,6 @@ pub(super) fn put(snapshot: &Snapshot, batch: Batch) -> Batch {
         Ok(bytes) => batch.put(Keyspace::Node, SNAPSHOT_KEY, bytes),
         Err(error) => {
             tracing::warn!(
-                target: "tumen_actors::replication::store::records",
                 version = %snapshot.version,
                 %error,
                 "snapshot is too large to be stored on disk"

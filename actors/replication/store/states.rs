@@ -107,10 +107,7 @@ impl Disk {
 
     /// Queues the deletion of a state that no replica will name.
     pub(in super::super) fn discard_state(&self, partition: PartitionId, state: StateRecord) {
-        // Before the switch of formats this would delete the log of the partition's next replica.
-        if self.has_segments() {
-            self.with_queue(|queue| queue.deleted.push((partition, state.number..=state.number)));
-        }
+        self.with_queue(|queue| queue.deleted.push((partition, state.number..=state.number)));
     }
 
     pub(super) async fn remove_unused_files(&self) {
@@ -128,11 +125,6 @@ impl Disk {
     /// The error with which the node shuts down.
     pub(in super::super) fn failure_of(&self, err: String) -> StoreError {
         StoreError::Failed { path: self.journal.dir.path_of(""), reason: err }
-    }
-
-    /// Returns whether tables may move into files.
-    pub(super) fn may_use_files(&self, replicas: &ReplicaTable) -> bool {
-        self.has_segments() && replicas.kinds().common_encoding().has_streams()
     }
 }
 
@@ -191,22 +183,20 @@ impl StateWriter {
     pub(in super::super) async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
         let partition = replica.partition;
         let files = Arc::clone(&disk.files);
-        let first_lens = disk
-            .may_use_files(&self.replicas)
-            .then(|| self.capacity.lens_for_first_files(self.replicas.len()));
-        let give_up = || {
+        let first_lens = self.capacity.lens_for_first_files(self.replicas.len());
+        let abandon = || {
             replica.with_disk_state(DiskState::end_state_write);
         };
 
         replica.with_disk_state(DiskState::begin_state_write);
         files.wait_for_disk().await;
         let checkpoint = serialise_state(&self.driver, replica, move |replica, out| {
-            replica.checkpoint(&files, first_lens.as_ref(), out)
+            replica.checkpoint(&files, &first_lens, out)
         });
         let Checkpoint { position, parts, stored } = match checkpoint.await {
             Ok(Checkpoint { parts, .. }) if parts.len() > STATE_LEN_MAX => {
                 tracing::error!(%partition, len = parts.len(), "replica state is too long for a snapshot, its log stays");
-                return give_up();
+                return abandon();
             }
             Ok(state) => state,
             Err(StateError::Files(TableError::Failed(err))) => {
@@ -217,15 +207,14 @@ impl StateWriter {
                     tracing::warn!(%partition, %error, "checkpoint not written, retrying");
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
-                return give_up();
+                return abandon();
             }
             Err(err) => {
                 tracing::error!(%partition, error = %err, "replica state cannot be serialised");
-                return give_up();
+                return abandon();
             }
         };
 
-        let has_files = stored.is_some();
         match disk.write_state(partition, parts, stored).await {
             Ok(state) => {
                 tracing::debug!(%partition, %position, len = state.len, "state snapshot written to disk");
@@ -234,7 +223,7 @@ impl StateWriter {
                     disk.discard_state(partition, state);
                 }
                 self.driver.perform(replica, out);
-                self.handle_checkpoint(disk, replica, has_files);
+                self.handle_checkpoint(disk, replica);
             }
             Err(error) => self.storage.handle_disk_failed(disk, &error),
         }
@@ -242,15 +231,13 @@ impl StateWriter {
 
     /// Called after a replica's state was written. The log keeps its share of the earlier entries, unless a copy of the
     /// state would be shorter.
-    fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>, has_files: bool) {
-        if has_files || disk.may_use_files(&self.replicas) {
-            let share = self.capacity.budget().kept_logs() / self.replicas.len().max(1) as u64;
-            self.driver.drive(replica, |out| {
-                replica.drop_saved_entries(self.local.now(), share.min(replica.state_len()) as usize, out);
-            });
-            disk.checkpoint_wake.notify_one();
-            // Two tasks merge, and `notify_one` might wake the one for which the merge is too large.
-            disk.merge_wake.notify_waiters();
-        }
+    fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
+        let share = self.capacity.budget().kept_logs() / self.replicas.len().max(1) as u64;
+        self.driver.drive(replica, |out| {
+            replica.drop_saved_entries(self.local.now(), share.min(replica.state_len()) as usize, out);
+        });
+        disk.checkpoint_wake.notify_one();
+        // Two tasks merge, and `notify_one` might wake the one for which the merge is too large.
+        disk.merge_wake.notify_waiters();
     }
 }

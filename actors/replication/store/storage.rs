@@ -162,7 +162,7 @@ impl ReplicaStorage {
 
     /// Adds up the counters of the replicas.
     pub(crate) fn stored(&self) -> Stored {
-        let segments = self.disk.as_ref().and_then(|disk| disk.segments_len());
+        let segments = self.disk.as_ref().map(|disk| disk.segments_len());
         let files = self.disk.as_ref().map(|disk| disk.files.stats()).unwrap_or_default();
         let mut stored = Stored { segments, files, ..Stored::default() };
         self.replicas.all().iter().for_each(|replica| replica.add_to_stored(&mut stored));

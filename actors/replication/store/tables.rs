@@ -80,22 +80,16 @@ impl<'a> TableMaintenance<'a> {
             maintenance_timer::timeout(ROUND_EVERY, self.disk.checkpoint_wake.notified()).await;
 
             let begun = Instant::now();
-            let may_use_files = self.disk.may_use_files(self.replicas);
             let first_lens = self.capacity.lens_for_first_files(self.replicas.len());
             let with_usage = |replica: &Arc<LocalReplica>| {
-                let usage =
-                    replica.table_usage().filter(|usage| may_use_files || usage.table.runs.is_some())?;
+                let usage = replica.table_usage()?;
                 Some((usage.freeable(first_lens.contains(&usage.table.buffered)), usage, Arc::clone(replica)))
             };
             let mut all: Vec<_> = self.replicas.all().iter().filter_map(with_usage).collect();
 
             let unsaved: u64 = all.iter().map(|(freeable, ..)| freeable).sum();
             // Data from before the files moves into them without holding up the writes.
-            inherited = if may_use_files {
-                inherited.min(unsaved.saturating_sub(budget.unsaved()))
-            } else {
-                u64::MAX
-            };
+            inherited = inherited.min(unsaved.saturating_sub(budget.unsaved()));
             let mut pressure = budget.pressure(unsaved.saturating_sub(inherited));
             if all.iter().any(|(_, usage, _)| usage.table.runs >= Some(RUNS_MAX)) {
                 pressure = pressure.max(Pressure::High);

@@ -21,6 +21,8 @@ use crate::replication::leadership::kinds::ReplicatedKindsByGroup;
 use crate::replication::replica::{ReplicaActions, acks_of};
 use crate::store::{DataDir, Keyspace, SimulatedDisk};
 
+mod conversion;
+
 const PARTITIONS: u32 = 4;
 const LIMITS: Limits = Limits { segment_len: 3000, spare_len: 5000, rewrite_len: 1 << 20 };
 
@@ -243,7 +245,7 @@ impl World {
         self.disk().trim(|| self.replicas.values().cloned().collect()).await
     }
 
-    async fn step(&mut self, may_switch: bool) -> Result<(), StoreError> {
+    async fn step(&mut self) -> Result<(), StoreError> {
         // The first two partitions are almost idle, so they hold on to old segments.
         let partition = PartitionId::user(if random(12) == 0 { random(2) } else { 2 + random(2) } as u32);
         match random(40) {
@@ -267,11 +269,6 @@ impl World {
                     self.record_change(partition);
                 }
             }
-            _ if may_switch && !self.disk().has_segments() => {
-                self.save().await?;
-                self.append(partition);
-                self.disk().begin_segments().await?;
-            }
             _ => {}
         }
         Ok(())
@@ -281,9 +278,8 @@ impl World {
     async fn filled(seed: u64, steps: usize) -> Self {
         let mut world = Self::new(seed);
         world.load().await.unwrap();
-        world.disk().begin_segments().await.unwrap();
         for _ in 0..steps {
-            world.step(true).await.unwrap();
+            world.step().await.unwrap();
         }
         world.save().await.unwrap();
         world
@@ -292,8 +288,7 @@ impl World {
 
 /// `TUMEN_JOURNAL_SEEDS` sets the number of seeds.
 #[tokio::test(start_paused = true)]
-async fn kills_and_power_cuts_before_during_and_after_the_migration_break_no_promise() {
-    let mut migrations_interrupted = 0;
+async fn kills_and_power_cuts_break_no_promise() {
     let mut freed = 0;
     for seed in 0..std::env::var("TUMEN_JOURNAL_SEEDS").map_or(90, |seeds| seeds.parse().unwrap()) {
         let mut world = World::new(seed);
@@ -302,11 +297,8 @@ async fn kills_and_power_cuts_before_during_and_after_the_migration_break_no_pro
             world.medium.kill_after(random(operations));
             if world.load().await.is_ok() {
                 world.check(seed);
-                while world.step(run >= seed % 8).await.is_ok() && random(300) > 0 {}
-                if let Some(trimming) = &*world.disk().trimming.lock().await {
-                    migrations_interrupted += u32::from(trimming.manifest.is_migrating);
-                    freed += u32::from(trimming.manifest.first > run + 2);
-                }
+                while world.step().await.is_ok() && random(300) > 0 {}
+                freed += u32::from(world.disk().trimming.lock().await.manifest.first > run + 2);
             }
             world.medium.kill();
             if random(2) == 0 {
@@ -317,7 +309,7 @@ async fn kills_and_power_cuts_before_during_and_after_the_migration_break_no_pro
         world.load().await.unwrap();
         world.check(seed);
     }
-    assert!(migrations_interrupted > 5 && freed > 20, "{migrations_interrupted}, {freed}");
+    assert!(freed > 20, "{freed}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -408,7 +400,7 @@ async fn a_scrub_replaces_a_damaged_segment_and_no_intact_one() {
     for seed in 0..20 {
         let mut world = World::filled(seed, 100).await;
         world.disk().scrub(&[]).await.unwrap();
-        assert_eq!(world.disk().trimming.lock().await.as_ref().unwrap().intact_from, 0);
+        assert_eq!(world.disk().trimming.lock().await.intact_from, 0);
         let lens = Vec::from_iter(world.disk().journal.segment_lens());
         let (number, len) = lens[random(lens.len() as u64) as usize];
         let file = segments::file_name(number);
@@ -487,7 +479,6 @@ async fn a_power_cut_just_after_the_first_start_is_no_damage() {
         let contents = if is_synced { std::fs::read(running.join(&name)).unwrap() } else { Vec::new() };
         std::fs::write(after_cut.join(name), contents).unwrap();
     }
-    assert!(!tumen_storage::compat::run_files::files(&DataDir::Real(after_cut.clone())).is_empty());
 
     let _second = open(&after_cut).await;
     assert_eq!(crate::store::set_aside::list(&after_cut).unwrap(), []);

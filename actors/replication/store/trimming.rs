@@ -1,10 +1,10 @@
-//! Begins segments, and frees the segments and states that no replica needs.
+//! Begins further segments, and frees the segments and states that no replica needs.
 //!
 //! ```text
 //!  too many bytes? old logs are rewritten ─▶ note what is needed ─▶ fsync ─▶ manifest ─▶ next segment, old ones removed
 //! ```
 //!
-//! The migration at the switch of formats is the same: it rewrites each log that is in no segment yet, and its manifest
+//! The conversion of a directory from format 1 or 2 is the same: it rewrites each log that is in no segment yet, and its manifest
 //! commits together with the deletion of the logs in `copies.redb`.
 
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::journal::segments::Manifest;
 use super::{Disk, records};
+use crate::maintenance_timer;
 use crate::replication::replica::{DiskState, LocalReplica};
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::{Batch, StoreError};
-use crate::{clock, maintenance_timer};
-use tumen_storage::compat::run_files;
+use tumen_storage::migrations::run_files;
 
 /// Interval between two rounds, unless a segment is full earlier.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
@@ -76,27 +76,9 @@ impl Disk {
         self.limits().segment_len
     }
 
-    /// Size of all segments in bytes. `None` before the switch of formats.
-    pub(in super::super) fn segments_len(&self) -> Option<u64> {
-        self.has_segments().then(|| self.journal.segment_lens().values().sum())
-    }
-
-    /// Continues the journal in the first segment. No batch may be in flight to the store. Returns `false` if no file
-    /// can be opened now.
-    pub(super) async fn begin_segments(&self) -> Result<bool, StoreError> {
-        let mut trimming = self.trimming.lock().await;
-        let Some(file) = self.journal.run(|journal| journal.prepare_segment(1)).await? else {
-            return Ok(false);
-        };
-        let salt = clock::random_u64();
-        let machine_boot = self.journal.machine_boot.clone();
-        let manifest = Manifest { salt, first: 1, last: 1, records: 0, machine_boot, is_migrating: true };
-        // The store names the segments before they get a record, so that a start after a crash reads them.
-        self.store.write(self.store.put_segments_format(manifest.put(Batch::new()))).await?;
-        self.journal.continue_in(&manifest, file).map_err(|error| self.journal.error(&error))?;
-        self.has_segments.store(true, Ordering::SeqCst);
-        *trimming = Some(Trimming { manifest, intact_from: 0 });
-        Ok(true)
+    /// Size of all segments in bytes.
+    pub(in super::super) fn segments_len(&self) -> u64 {
+        self.journal.segment_lens().values().sum()
     }
 
     /// Runs one round. `replicas` returns all replicas of the node.
@@ -116,7 +98,7 @@ impl Disk {
         replicas: impl FnOnce() -> Arc<[Arc<LocalReplica>]>,
     ) -> Result<(), StoreError> {
         let mut trimming = self.trimming.lock().await;
-        let Some(Trimming { manifest: stored, intact_from }) = &mut *trimming else { return Ok(()) };
+        let Trimming { manifest: stored, intact_from } = &mut *trimming;
 
         // A replica that is created after this line writes only to the present segment.
         let replicas = replicas();
@@ -175,7 +157,9 @@ impl Disk {
         // Files go only after the manifest has dropped them. Otherwise a start after a crash finds a gap (K1).
         let freeing = self.journal.run(move |journal| {
             journal.free_before(first);
-            run_files::remove_except(&journal.dir, None);
+            if previous.is_migrating {
+                run_files::remove_all(&journal.dir);
+            }
             Ok(())
         });
         freeing.await
@@ -205,7 +189,7 @@ impl Disk {
         for (replica, usage) in replicas.iter().zip(usages) {
             match usage.oldest_segment {
                 Some(oldest) if oldest >= first.max(first_min) => {}
-                Some(_) if is_long(usage.log_len) && usage.can_cut_log => {
+                Some(_) if is_long(usage.log_len) && usage.can_trim_log => {
                     if replica.request_state_write() {
                         self.queue_state_write(replica);
                     }
@@ -230,11 +214,6 @@ impl Disk {
         replicas: &ReplicaTable,
         frees_segments: bool,
     ) -> Result<(), StoreError> {
-        if !self.has_segments() {
-            // The next copy into the store does it.
-            tokio::time::sleep(2 * super::LINGER).await;
-            return Ok(());
-        }
         // A state is replaced once the journal names the next one.
         let all = replicas.all();
         let write_early = move |to: &mut _| all.iter().for_each(|replica| replica.write_early(to));

@@ -3,10 +3,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use tokio::sync::Semaphore;
-use tumen_storage::compat::run_files;
 
 use super::storage::ReplicaStorage;
 use super::{Disk, SyncedWrites};
@@ -17,17 +13,14 @@ use crate::replication::replica_table::ReplicaTable;
 use crate::store::{DataDir, StoreError};
 use crate::task;
 
-/// Maximum number of batches in flight to `copies.redb`. While one is being written, the next one fills.
-const BATCHES_MAX: usize = 2;
-
 /// Saves the changes of the replicas, and tells them when the disk has these.
 pub(crate) struct DiskWriter {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
-    /// One permit for each batch in flight. A task that holds all permits writes alone.
-    batches: Arc<Semaphore>,
+    /// Held during each save, so that a copy of the store sees none in progress.
+    save_lock: tokio::sync::Mutex<()>,
     /// Held for as long as `run_disk_writer` runs, so that `close` never saves concurrently with it.
     write_lock: tokio::sync::Mutex<()>,
 }
@@ -44,7 +37,7 @@ impl DiskWriter {
             replicas: Arc::clone(replicas),
             storage: Arc::clone(storage),
             driver: Arc::clone(driver),
-            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
+            save_lock: tokio::sync::Mutex::default(),
             write_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -56,29 +49,12 @@ impl DiskWriter {
         let _writing = self.write_lock.lock().await;
         // Only the wait is cancelled. A cancelled save would drop the changes that it has taken from the queue.
         while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
-            let result = if disk.has_segments() || disk.wants_segments.load(Ordering::SeqCst) {
-                self.save_to_segments(&disk).await
-            } else {
-                self.begin_copy(&disk).await
-            };
-            if let Err(error) = result {
-                return self.storage.handle_disk_failed(&disk, &error);
+            let _saving = self.save_lock.lock().await;
+            match disk.save().await {
+                Ok(writes) => self.handle_written(writes),
+                Err(error) => return self.storage.handle_disk_failed(&disk, &error),
             }
         }
-    }
-
-    /// Saves the queued changes, and migrates to segments if that has not happened yet.
-    async fn save_to_segments(&self, disk: &Disk) -> Result<(), StoreError> {
-        // Batches that are in flight to the store must arrive before the segments begin.
-        let _permits = self.batches.acquire_many(BATCHES_MAX as u32).await;
-        self.handle_written(disk.save().await?);
-        if !disk.has_segments() && disk.begin_segments().await? {
-            disk.trim(|| self.replicas.all()).await?;
-            tracing::info!(
-                "replica logs moved to the journal's segments, versions before 0.1.2 reject this data"
-            );
-        }
-        Ok(())
     }
 
     fn handle_written(&self, writes: SyncedWrites) {
@@ -95,21 +71,16 @@ impl DiskWriter {
     pub(crate) async fn copy_to(&self, dir: &Path) -> Result<(), StoreError> {
         let Some(disk) = self.storage.disk().cloned() else { return Ok(()) };
 
-        // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
-        // progress.
-        let permits = self.batches.acquire_many(BATCHES_MAX as u32).await;
+        let saving = self.save_lock.lock().await;
         for replica in self.replicas.all().iter() {
             disk.queue_write(replica, false);
         }
         self.handle_written(disk.save().await?);
 
-        // This keeps segments and states from being freed during the copy. It follows the permits, as in
-        // `save_to_segments`, because the other order could deadlock.
+        // This keeps segments and states from being freed during the copy.
         let trimming = disk.trimming.lock().await;
-        if trimming.is_some() {
-            let to = DataDir::Real(dir.to_owned());
-            disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
-        }
+        let to = DataDir::Real(dir.to_owned());
+        disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
 
         // The store comes last, so that it has each state that the copied records name.
         let store = disk.store.clone();
@@ -121,7 +92,7 @@ impl DiskWriter {
         let tables = disk.named_files.all();
         let to = dir.to_owned();
         // Table files never change, and `tables` keeps them, so writes may continue.
-        drop((permits, trimming));
+        drop((saving, trimming));
 
         let copying =
             task::spawn_blocking_io(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));
@@ -148,38 +119,9 @@ impl DiskWriter {
         let closed = closing.await;
         disk.files.close();
 
-        match closed {
-            Ok(()) => run_files::remove_except(&disk.journal.dir, None),
-            // The next run sees a crash, and that is correct.
-            Err(error) => {
-                tracing::warn!(
-                    %error,
-                    "replica store was not closed cleanly, the next start recovers as after a crash"
-                );
-            }
+        // The next run sees a crash, and that is correct.
+        if let Err(error) = closed {
+            tracing::warn!(%error, "replica store was not closed cleanly, the next start recovers as after a crash");
         }
-    }
-
-    /// Before the switch of formats: submits the queued changes to the store, and returns before the disk has them.
-    async fn begin_copy(self: &Arc<Self>, disk: &Arc<Disk>) -> Result<(), StoreError> {
-        let permit = Arc::clone(&self.batches).acquire_owned().await;
-        let (batch, copy) = disk.take_batch()?;
-        if batch.is_empty() {
-            return Ok(());
-        }
-
-        let written = disk.store.submit(batch).await;
-        let this = Arc::clone(self);
-        let disk = Arc::clone(disk);
-        self.local.spawn(async move {
-            let result = written.done().await;
-            // The permit covers the write itself, because `submit` only queues it.
-            drop(permit);
-            match result {
-                Ok(()) => this.handle_written(disk.finish_copy(copy)),
-                Err(error) => this.storage.handle_disk_failed(&disk, &error),
-            }
-        });
-        Ok(())
     }
 }

@@ -31,7 +31,7 @@ const FRAME_MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
 /// Layout of a large compressed state. A small one is always a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// Every version reads it. Packing needs twice the state's size in additional memory.
+    /// Packing needs twice the state's size in additional memory.
     Block,
     /// Packing needs only the memory of the result.
     Frame,
@@ -97,7 +97,7 @@ pub(super) async fn pack_parts(
     packed
 }
 
-/// Like [`pack_parts`], for a state in one piece and a receiver of any version.
+/// Like [`pack_parts`], for a state in one piece.
 pub(crate) async fn pack(state: Bytes, counters: &CompressionCounters) -> (Bytes, Option<u64>) {
     let (parts, len) = pack_parts(state.into(), Layout::Block, counters).await;
     (parts.join(), len)

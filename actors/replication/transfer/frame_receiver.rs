@@ -15,7 +15,7 @@ use tumen_core::{MonotonicTime, SortedMap};
 use super::frames::{self, MalformedMessage, ReplyFrame, ReplySlot, SlottedReply};
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
-use crate::replication::leadership::uncounted::is_given_up;
+use crate::replication::leadership::uncounted::has_failed_permanently;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
 use crate::replication::replica::LocalReplica;
@@ -143,7 +143,8 @@ impl FrameReceiver {
         }
         // Only a snapshot with the primary's epoch has all losses before it.
         self.local.newest_snapshot().is_none_or(|snapshot| {
-            snapshot.epoch_of(fence.partition) < Some(fence.epoch) || is_given_up(&snapshot, replica)
+            snapshot.epoch_of(fence.partition) < Some(fence.epoch)
+                || has_failed_permanently(&snapshot, replica)
         })
     }
 }

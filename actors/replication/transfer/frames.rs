@@ -318,7 +318,7 @@ mod tests {
         let tail = (fences(), by.clone(), positions(), entries());
         prop_oneof![
             3 => (fences(), by.clone(), any::<u64>()).prop_map(|(fence, by, end)| Reply::Acked { fence, replica: by, end }),
-            1 => (fences(), by, fences()).prop_map(|(fence, by, sealed)| Reply::Refused { fence, replica: by, sealed_fence: sealed }),
+            1 => (fences(), by, fences()).prop_map(|(fence, by, sealed)| Reply::Rejected { fence, replica: by, sealed_fence: sealed }),
             1 => tail.prop_map(|(fence, by, prev, entries)| Reply::Tail { fence, replica: by, prev, entries }),
         ]
     }

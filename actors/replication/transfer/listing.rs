@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::transfers::Handover;
@@ -98,11 +97,10 @@ impl TransferList {
         (all, silent)
     }
 
-    /// Returns the progress of the members that receive replicas. Senders that don't respond or have an older version
+    /// Returns the progress of the members that receive replicas. Senders that don't respond
     /// are left out.
     pub(crate) async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
-        let senders = snapshot.members.iter().filter(|member| member.info.release() >= Release::V0_1_2);
-        let requests = senders.map(|member| async move {
+        let requests = snapshot.members.iter().map(|member| async move {
             if *member.name() == self.local.me {
                 return self.local_outgoing();
             }

@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Boot, NodeName, PartitionId};
 use tumen_core::partitions::replication::Awaited;
 use tumen_core::partitions::replication::heartbeats::{Heartbeats, LastRound};
@@ -356,7 +355,7 @@ impl<P: Perform> FrameSender<P> {
     /// Sends a round of heartbeats. It takes no permit from the entries: its time limit bounds the unanswered rounds.
     fn send_round(self: &Arc<Self>, round: Heartbeats) {
         let frame = SentFrame { sent_at: self.local.now(), len: 0 };
-        let Some(boot) = self.boot_that_reads_rounds() else {
+        let Some(boot) = self.receiver_boot() else {
             return self.send_frame(&round.into_values().collect::<Vec<_>>(), frame, None);
         };
 
@@ -369,10 +368,9 @@ impl<P: Perform> FrameSender<P> {
         self.send_encoded(|buffer| frames::put_round(buffer, &changes), Vec::new(), frame, None);
     }
 
-    fn boot_that_reads_rounds(&self) -> Option<Boot> {
+    fn receiver_boot(&self) -> Option<Boot> {
         let snapshot = self.local.newest_snapshot()?;
-        let info = &snapshot.member(self.queue.node.as_str())?.info;
-        info.has(Feature::Batches).then_some(info.id.boot)
+        Some(snapshot.member(self.queue.node.as_str())?.id().boot)
     }
 
     /// Sends the seals and fetches, and returns the other requests. In every mode, the node responds to these two only

@@ -48,8 +48,6 @@ enum ReceiveError {
     NoRoom,
     #[error("its beginning has expired")]
     Expired,
-    #[error("this node has not switched its format yet")]
-    NotSwitched,
     #[error("this node does not know its cluster yet")]
     UnknownCluster,
     #[error("the disk failed")]
@@ -243,9 +241,6 @@ impl StateReceiver {
             // The stream must continue the same copy at the same key, or the table would combine two states (T5).
             let kept = kept.filter(|it| it.id == header.copy && it.arriving.last_key() == Some(after));
             return kept.map(|it| it.arriving).ok_or(ReceiveError::Expired);
-        }
-        if self.storage.disk().is_some_and(|disk| !disk.has_segments()) {
-            return Err(ReceiveError::NotSwitched);
         }
         let mut rows = Rows::default();
         if let Some(since) = header.since {

@@ -11,7 +11,6 @@
 //! stopping node is waiting for a transfer on a node, no other transfer begins there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -26,7 +25,7 @@ use tumen_core::partitions::transfers::{
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 
-use super::compress::{CompressionCounters, CompressionStats, Layout};
+use super::compress::{CompressionCounters, CompressionStats};
 use crate::clock::Clock;
 use crate::transport::CHUNK_LEN_MAX;
 
@@ -129,7 +128,6 @@ pub(crate) struct Transfers {
     /// Permits for state snapshots that a new primary fetches. They don't wait for the other transfers.
     pub(super) urgent_permits: Semaphore,
     pub(super) compression: CompressionCounters,
-    all_read_frames: AtomicBool,
 }
 
 impl Transfers {
@@ -156,18 +154,7 @@ impl Transfers {
             events: broadcast::Sender::new(EVENTS_MAX),
             urgent_permits: Semaphore::new(pace.limits.from_node_max.max(1) as usize),
             compression: CompressionCounters::default(),
-            all_read_frames: AtomicBool::new(false),
         }
-    }
-
-    /// Records whether every member of the newest snapshot reads [`Layout::Frame`].
-    pub(crate) fn set_all_read_frames(&self, all_read: bool) {
-        self.all_read_frames.store(all_read, Ordering::Relaxed);
-    }
-
-    /// The best layout of compressed states that every member reads.
-    pub(super) fn layout(&self) -> Layout {
-        if self.all_read_frames.load(Ordering::Relaxed) { Layout::Frame } else { Layout::Block }
     }
 
     pub(crate) fn compression_stats(&self) -> CompressionStats {

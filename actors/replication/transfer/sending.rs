@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use tokio::time::Instant;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
 use tumen_core::partitions::transfers::window::BurstWindow;
 
+use super::compress::Layout;
 use super::kept::{KeptCopies, Leaving};
 use super::schedule::{TransferEvent, Transfers};
 use super::{ADMIT_WITHIN, Purpose, StateSender, TransferError, TransferHeader, compress};
@@ -104,16 +104,12 @@ impl Sender<'_> {
     async fn send_state(&mut self, driver: &impl Perform) -> Sent {
         let fence = self.header.fence;
         let to = &self.handover.to;
-        let snapshot = self.local.newest_snapshot().filter(|snapshot| snapshot.has_tables());
-        let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
-        let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
 
         // A transfer resumes only under the same fence, or else the receiver would combine two states (T5).
         let kept = self.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // Keep the log, which could otherwise be trimmed as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None, 0);
-        let copy =
-            serialise_state(driver, self.replica, move |replica, out| replica.copy_state(has_streams, out));
+        let copy = serialise_state(driver, self.replica, |replica, out| replica.copy_state(out));
         let StateCopy { position, parts, rows, is_table_complete } = copy.await?;
 
         // Without files, a table is in memory anyway, and the log may take as much.
@@ -124,9 +120,6 @@ impl Sender<'_> {
         self.header.position = position;
 
         let Some(CopiedRows { rows, hold }) = rows else { return self.send_whole(parts).await };
-        if !has_streams {
-            return Err(TransferError::OlderReceiver);
-        }
 
         let held = match self.peers.ask(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
             Ok(ReplicaRequestReply::Held(held)) => held,
@@ -171,7 +164,7 @@ impl Sender<'_> {
         let transfers = self.transfers;
         self.begin(state.len() as u64);
         let (parts, uncompressed_len) =
-            compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
+            compress::pack_parts(state, Layout::Frame, &transfers.compression).await;
         let header = TransferHeader { snapshot: self.header, len: parts.len() as u64, uncompressed_len };
         let mut sink = self.open(codec::encode(&header), parts.len() as u64).await?;
         for bytes in parts.0 {
@@ -203,8 +196,7 @@ impl Sender<'_> {
             self.send(&mut sink, len, block).await?;
         }
 
-        let (state, len) =
-            compress::pack_parts(parts.clone(), transfers.layout(), &transfers.compression).await;
+        let (state, len) = compress::pack_parts(parts.clone(), Layout::Frame, &transfers.compression).await;
         self.send(&mut sink, 0, block_header(STATE, state.len(), len.unwrap_or(0) as usize).into()).await?;
         for bytes in state.0 {
             self.send(&mut sink, bytes.len(), bytes).await?;

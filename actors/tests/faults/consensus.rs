@@ -2,5 +2,4 @@
 
 mod cluster;
 mod disk;
-mod older_leader;
 mod world;

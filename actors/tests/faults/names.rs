@@ -52,10 +52,10 @@ async fn a_registered_name_is_found_at_once_and_a_second_claim_returns_the_holde
         let text = format!("user/{at}/7");
         for node in &nodes {
             let other = actor(node);
-            let refused =
+            let rejected =
                 node.names().claim(other.actor, &name(&text), Bytes::new(), WITHIN).await.unwrap_err();
             let expected = |there: &NameFailure| matches!(there, NameFailure::Refused(Refused::AlreadyRegistered { holder: Some(held), .. }) if held == holder);
-            assert!(expected(&refused), "{refused}");
+            assert!(expected(&rejected), "{rejected}");
             assert_eq!(ask(node, &text).await.unwrap(), Bytes::from(holder.node.node.to_string()));
         }
         let own = nodes[at].names().names_of(holder.actor);
@@ -102,8 +102,8 @@ async fn a_name_is_free_after_its_release_or_its_actors_end_and_listeners_learn_
     }
     nodes[0].names().release(holder.actor, &name("a"), WITHIN).await.unwrap();
     assert!(nodes[0].names().lookup(&name("a")).is_none());
-    let refused = nodes[1].names().update(9, &name("b"), Bytes::new(), WITHIN).await.unwrap_err();
-    assert!(matches!(refused, NameFailure::Refused(Refused::NotTheHolder { .. })), "{refused}");
+    let rejected = nodes[1].names().update(9, &name("b"), Bytes::new(), WITHIN).await.unwrap_err();
+    assert!(matches!(rejected, NameFailure::Refused(Refused::NotTheHolder { .. })), "{rejected}");
     nodes[0].names().update(holder.actor, &name("b"), Bytes::from_static(b"new"), WITHIN).await.unwrap();
     nodes[0].names().unhost(holder.actor, Reason::Crashed("as requested".into()));
     for node in &nodes {

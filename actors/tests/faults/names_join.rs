@@ -324,8 +324,8 @@ async fn writes_keep_a_node_in_its_cluster_and_names_do_not() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!((third.snapshots().cluster(), nodes[0].snapshots().cluster()), (own, stays));
     assert_eq!(third.names().meta(&name("key")).unwrap().value, "otherwise");
-    let refused = std::iter::from_fn(|| events.try_recv().ok());
-    assert!(refused.into_iter().any(|event| matches!(event, Event::SessionRefused { .. })), "both say so");
+    let rejected = std::iter::from_fn(|| events.try_recv().ok());
+    assert!(rejected.into_iter().any(|event| matches!(event, Event::SessionRejected { .. })), "both say so");
     // The third node still works in its own cluster.
     let claimed = claim(&third, &host(&third), "mine").await;
     claimed.unwrap();

@@ -21,7 +21,7 @@ use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 const WITHIN: Duration = Duration::from_secs(40);
 
 /// Number of runs: `some`, or `more` if `TUMEN_LONG` is set.
-fn troubles(some: u64, more: u64) -> u64 {
+fn problems(some: u64, more: u64) -> u64 {
     tumen_harness::quick_or_long(some, more)
 }
 
@@ -78,7 +78,7 @@ impl Prober {
 
 #[tokio::test(start_paused = true)]
 async fn a_frozen_holder_then_the_new_one_killed_always_exactly_one_and_it_comes_back() {
-    for seed in 0..troubles(3, 20) {
+    for seed in 0..problems(3, 20) {
         let world = SimulatedNetwork::new(300 + seed, NetworkConditions::default());
         let nodes = named_cluster(&world, 3).await;
         let found =
@@ -165,9 +165,9 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
     // The other side pauses: its holders don't answer, and no name can be claimed there.
     for node in minority {
         let holder = node.names().host(|delivery: Delivery| delivery.reply(Ok(Bytes::new())));
-        let refused =
+        let rejected =
             node.names().claim(holder.actor, &name("new"), Bytes::new(), Duration::from_secs(3)).await;
-        assert!(matches!(refused, Err(NameFailure::Call(_) | NameFailure::Refused(_))), "{refused:?}");
+        assert!(matches!(rejected, Err(NameFailure::Call(_) | NameFailure::Refused(_))), "{rejected:?}");
         let own = all.iter().enumerate().find(|(n, _)| nodes[n % count].id() == node.id()).unwrap().1;
         let within = Duration::from_secs(2);
         let response = node.names().call(&name(own), MessageId::of("who"), Bytes::new(), within).await;
@@ -221,7 +221,7 @@ async fn a_split_of_three_and_two_never_shows_two_holders() {
 /// same instance or a later one. In the end one instance runs, and no other entry is left.
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_moment_of_a_start_leaves_one_instance_and_no_orphan() {
-    for seed in 0..troubles(6, 24) {
+    for seed in 0..problems(6, 24) {
         let world = SimulatedNetwork::new(500 + seed, NetworkConditions::default());
         let nodes = named_cluster(&world, 5).await;
         let directory = tumen_core::names::directory_of(&name("one"));

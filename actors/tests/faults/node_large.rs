@@ -83,7 +83,7 @@ async fn a_snapshot_that_is_too_large_is_rejected_with_its_size() {
     until("all are there", || node.members().live_nodes().len() == 5).await;
     for _ in 0..2 {
         let asked = node.request_leader(ClusterRequest::CreatePartitions, Duration::from_secs(10)).await;
-        let Err(LeaderRequestError::Refused(error @ AskError::PlanTooLong { len, max })) = asked else {
+        let Err(LeaderRequestError::Rejected(error @ AskError::PlanTooLong { len, max })) = asked else {
             panic!("{asked:?}")
         };
         assert!(len > max && error.to_string().contains("fewer partitions"), "{error}");

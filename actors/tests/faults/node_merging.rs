@@ -215,7 +215,7 @@ async fn states_that_cannot_be_merged_are_dropped_and_counted() {
     }
     let merged = ours[at].merge_counts();
     assert_eq!(merged.dropped, 6, "two that panicked and one that cannot be read, twice: {merged:?}");
-    assert_eq!((merged.transferred, merged.refused), (1, 6));
+    assert_eq!((merged.transferred, merged.rejected), (1, 6));
     assert!(ours[at].progress().borrow().failing.is_empty(), "the worker was not started again");
     // A worker that panics while it applies the changes restarts from the log, which is intact.
     let brought =

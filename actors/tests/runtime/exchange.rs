@@ -98,8 +98,8 @@ async fn all_subscribers_are_reached_or_only_local_ones_and_they_are_counted() {
     drop(all);
     wait_for_remote_subscribers(&nodes[0], "prices", 0).await;
     let too_long = Bytes::from(vec![0; MESSAGE_LEN_MAX + 1]);
-    let refused = nodes[0].exchange().publish(&topic("prices"), false, too_long).await;
-    assert_eq!(refused, Err(PublishError::TooLong { len: MESSAGE_LEN_MAX + 1 }));
+    let rejected = nodes[0].exchange().publish(&topic("prices"), false, too_long).await;
+    assert_eq!(rejected, Err(PublishError::TooLong { len: MESSAGE_LEN_MAX + 1 }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -166,13 +166,13 @@ async fn a_cancelled_wait_for_a_confirmation_leaves_nothing_behind() {
     let exchange = nodes[0].exchange();
     let topic = topic("a");
     let asking = exchange.publish_confirmed(&topic, body(1), Duration::from_secs(60));
-    let gave_up = async {
+    let has_abandoned = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert_eq!(exchange.figures().count_requests, 1);
     };
     tokio::select! {
         report = asking => panic!("{report:?}"),
-        () = gave_up => {}
+        () = has_abandoned => {}
     }
     assert_eq!(exchange.figures().count_requests, 0);
 }

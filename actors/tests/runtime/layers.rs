@@ -6,7 +6,7 @@
 //! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file or under `entities`, which keeps
 //! a public path.
 //!
-//! `compat` is exempt from the order: it may use any module, and only the files at the edge may import it.
+//! `migrations` is exempt from the order: it may use any module, and only the files at the edge may import it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
@@ -22,7 +22,7 @@ const ACTORS_ORDER: &str = "task striped actor_port maintenance_timer log_limit 
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
                          methods timers logs health reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
-                         entity index names contexts topics http builder testing old_names prelude __private";
+                         entity index names contexts topics http builder testing prelude __private __cli";
 
 const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches projections effects backup";
 
@@ -35,7 +35,7 @@ const FEATURES: &str = "membership consensus placement replication workers child
 
 /// The folders that are arranged by feature, each with its other modules: those that serve all features.
 const FEATURE_FOLDERS: [(&str, &str); 7] = [
-    ("core/cluster", "feature transport"),
+    ("core/cluster", "transport"),
     ("core/names", "queue"),
     ("actors/node", "assembly lifecycle parts runtime stopping supervision"),
     ("actors/names", "failure"),
@@ -50,32 +50,16 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
 /// Number of files in the largest circle under `entities`.
 const CIRCLE_MAX: usize = 4;
 
-/// For each crate: the files that may import a `compat`, also that of another crate. They send, receive, store or load values.
+/// For each crate: the files that may import a module `migrations`, also that of another crate. They load values.
 const EDGES: [(&str, &str); 4] = [
-    (
-        "core",
-        "cluster/consensus/lease/setting.rs cluster/deploys/format.rs cluster/deploys/kinds.rs \
-         cluster/membership/member.rs cluster/placement/coordinator.rs \
-         cluster/placement/coordinator/members.rs entities/effects.rs entities/messages/durable_message.rs names.rs \
-         names/arbiter/kept.rs names/children/shards.rs names/children/shards/orders.rs \
-         partitions/public_error.rs partitions/session/keys.rs",
-    ),
-    ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
+    ("core", "cluster/deploys/kinds.rs partitions/session/keys.rs"),
+    ("storage", "journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs entities/host.rs entities/indexes/maintenance.rs entities/messages/retries.rs \
-         names/delivery/messenger.rs partitions/router/attempt.rs partitions/router/casts/batch.rs \
-         replication/leadership/kinds.rs replication/store/loading.rs replication/store/offline/logs.rs \
-         replication/store/setting_aside.rs replication/store/trimming.rs replication/store/writer.rs",
+        "node/assembly.rs replication/store/loading.rs replication/store/offline/logs.rs \
+         replication/store/setting_aside.rs replication/store/trimming.rs",
     ),
-    (
-        "src",
-        "entity/effects.rs error.rs error/handler.rs names.rs names/schedules/times.rs node/assembly.rs \
-         node/children/declarations.rs node/children/name_client.rs node/entities/index_client.rs \
-         node/handle.rs node/membership/cluster_client.rs node/membership/peer_query_handler.rs \
-         node/topics/topic_traces.rs node/workers/message_names.rs \
-         node/workers/message_names/keyed_calls.rs worker/kv.rs",
-    ),
+    ("src", "node/workers/message_names/keyed_calls.rs"),
 ];
 
 #[test]
@@ -92,22 +76,24 @@ fn each_module_of_a_feature_folder_belongs_to_a_feature() {
 }
 
 #[test]
-fn only_the_edge_imports_compat() {
+fn only_the_edge_imports_migrations() {
     for (folder, edge) in EDGES {
         let allowed: BTreeSet<PathBuf> = edge.split_whitespace().map(PathBuf::from).collect();
-        let importers = Source::of_crate(folder).importers_of_compat();
+        let importers = Source::of_crate(folder).importers_of_migrations();
         assert_eq!(importers, allowed, "in {folder}: use the inner type, and translate it at the edge");
     }
 }
 
 #[test]
-fn each_way_to_import_compat_is_found() {
-    for low in
-        ["use crate::{compat as old};", "pub use crate::compat::Old;", "fn f(_: tumen_core::compat::Old) {}"]
-    {
+fn each_way_to_import_migrations_is_found() {
+    for low in [
+        "use crate::{migrations as old};",
+        "pub use crate::migrations::Old;",
+        "fn f(_: tumen_core::migrations::Old) {}",
+    ] {
         let mut source = Source::default();
         source.scan(&tokens(&format!("mod low {{ {low} }}")), &[], Path::new("lib.rs"));
-        assert_eq!(source.importers_of_compat().len(), 1, "{low}");
+        assert_eq!(source.importers_of_migrations().len(), 1, "{low}");
     }
 }
 
@@ -355,7 +341,7 @@ impl Source {
                     rest = after;
                     for (path, name) in take_paths(&mut rest, Vec::new()) {
                         self.add_import(module, &name, &path);
-                        if name == "*" || names_compat(&path) {
+                        if name == "*" || names_migrations(&path) {
                             self.add_mention(module, path, file);
                         }
                     }
@@ -409,7 +395,7 @@ impl Source {
         let order: Vec<&str> = order.split_whitespace().collect();
         let rank = |module: &str| order.iter().position(|name| *name == module);
         let mut top_level: BTreeSet<&str> = self.modules.iter().map(|module| module[0].as_str()).collect();
-        top_level.remove("compat");
+        top_level.remove("migrations");
         assert_eq!(top_level, order.iter().copied().collect(), "give each module a place in the order");
 
         let mut upward = BTreeSet::new();
@@ -417,19 +403,23 @@ impl Source {
             let named = self.resolve(module, path, &BTreeMap::new());
             let defined = self.resolve(module, path, &self.imports);
             for used in named.iter().chain(&defined).filter_map(|item| item.first()) {
-                if rank(used) > rank(&module[0]) && !names_compat(module) {
+                if rank(used) > rank(&module[0]) && !names_migrations(module) {
                     upward.insert(format!("{} uses {used}", file.display()));
                 }
             }
-            if defined.is_some_and(|item| item.last().is_some_and(|name| name == "*")) {
+
+            // The highest module can't import a higher one.
+            let is_highest = order.last() == Some(&module[0].as_str());
+            if !is_highest && defined.is_some_and(|item| item.last().is_some_and(|name| name == "*")) {
                 upward.insert(format!("{} hides its imports behind `*`", file.display()));
             }
         }
         upward
     }
 
-    fn importers_of_compat(&self) -> BTreeSet<PathBuf> {
-        let imports = self.mentions.iter().filter(|it| names_compat(&it.path) && !names_compat(&it.module));
+    fn importers_of_migrations(&self) -> BTreeSet<PathBuf> {
+        let imports =
+            self.mentions.iter().filter(|it| names_migrations(&it.path) && !names_migrations(&it.module));
         imports.map(|it| it.file.clone()).collect()
     }
 
@@ -495,8 +485,8 @@ impl Source {
     }
 }
 
-fn names_compat(path: &[String]) -> bool {
-    path.iter().any(|name| name == "compat")
+fn names_migrations(path: &[String]) -> bool {
+    path.iter().any(|name| name == "migrations")
 }
 
 fn with(path: &[String], name: &str) -> Names {

@@ -253,7 +253,7 @@ async fn all_subscribers_receive_session_events_and_late_ones_receive_open_sessi
             let line = match event {
                 Event::SessionUp { peer, .. } => format!("{listener}+{}", peer.info.id.node),
                 Event::SessionDown { peer, .. } => format!("{listener}-{}", peer.node),
-                Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => return,
+                Event::ControlStalled { .. } | Event::Rejected { .. } | Event::DialFailed { .. } => return,
             };
             diary.lock().unwrap().push(line);
         };

@@ -359,7 +359,7 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
     let snapshot = nodes[0].snapshots().newest().unwrap();
     let leads = |text: &str| snapshot.primary_of(directory_of(&name(text))).unwrap().0.clone();
     let mut ran = 0;
-    let mut refused = 0;
+    let mut rejected = 0;
     for n in 0..24 {
         let text = format!("c/{n}");
         let started = nodes[n % 4].names().start(&name(&text), own(), Bytes::new(), WITHIN).await;
@@ -367,13 +367,13 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
             let Err(NameFailure::StartFailed(reason)) = started else { panic!("{text}: {started:?}") };
             assert!(reason.contains("has no placement named last (none is registered there)"), "{reason}");
             assert!(nodes[n % 4].names().table().claim(&name(&text)).is_none(), "nothing is tracked");
-            refused += 1;
+            rejected += 1;
         } else {
             assert_eq!(started.unwrap().holder.node, *nodes[3].id(), "{text}");
             ran += 1;
         }
     }
-    assert!(ran > 0 && refused > 0, "{ran} {refused}");
+    assert!(ran > 0 && rejected > 0, "{ran} {rejected}");
     for (text, says) in [
         ("panics", "placement last panicked: as requested"),
         ("far", "placement last returned index 4"),

@@ -95,8 +95,8 @@ async fn metadata_is_put_read_and_deleted_from_any_node_and_is_no_name() {
     assert!(nodes.iter().all(|node| node.names().meta(&key).is_none()));
     assert!(!nodes[2].names().remove_meta(&key, WITHIN).await.unwrap(), "there is nothing any more");
     let long = Bytes::from(vec![0; VALUE_LEN_MAX + 1]);
-    let refused = nodes[3].names().put_meta(&key, long, WITHIN).await.unwrap_err();
-    assert!(matches!(refused, NameFailure::Refused(Refused::TooLong(_))), "{refused}");
+    let rejected = nodes[3].names().put_meta(&key, long, WITHIN).await.unwrap_err();
+    assert!(matches!(rejected, NameFailure::Refused(Refused::TooLong(_))), "{rejected}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -197,8 +197,8 @@ async fn a_value_is_set_by_its_owner_only_and_seen_everywhere() {
         claim(&nodes[0], &owner, text, b"first").await;
     }
     assert_eq!(nodes[0].names().names_of(owner.actor), [name("a"), name("b"), name("c")]);
-    let refused = nodes[1].names().update(other.actor, &name("a"), Bytes::new(), WITHIN).await.unwrap_err();
-    assert!(matches!(refused, NameFailure::Refused(Refused::NotTheHolder { .. })), "{refused}");
+    let rejected = nodes[1].names().update(other.actor, &name("a"), Bytes::new(), WITHIN).await.unwrap_err();
+    assert!(matches!(rejected, NameFailure::Refused(Refused::NotTheHolder { .. })), "{rejected}");
     nodes[0].names().update(owner.actor, &name("a"), Bytes::from_static(b"second"), WITHIN).await.unwrap();
     nodes[0].names().await_visible(&name("a"), WITHIN).await.unwrap();
     for node in &nodes {

@@ -27,7 +27,7 @@ fn raft_entries_and_snapshots_keep_their_bytes() {
     assert_bytes::<cluster::consensus::control::ControlState>("control::ControlState");
     assert_bytes::<cluster::consensus::control::CommandOutcome>("control::CommandOutcome");
     assert_bytes::<cluster::consensus::control::Invalid>("control::Invalid");
-    assert_bytes::<cluster::consensus::control::InSyncUpdateRefused>("control::InSyncUpdateRefused");
+    assert_bytes::<cluster::consensus::control::InSyncUpdateRejected>("control::InSyncUpdateRefused");
     assert_bytes::<cluster::consensus::control::BootstrapRecord>("control::BootstrapRecord");
     assert_bytes::<cluster::placement::snapshot::Mode>("snapshot::Mode");
     assert_bytes::<cluster::replication::replica_set::Change>("replica_set::Change");

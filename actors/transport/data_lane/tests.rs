@@ -79,8 +79,8 @@ async fn requests_of_all_lengths_come_back() {
         assert_eq!(request(&lane, Service::Application, LONG, &body).await.unwrap(), body);
     }
     let long = vec![0; DATA_LEN_MAX + 1];
-    let refused = request(&lane, Service::Application, LONG, &long).await;
-    assert_eq!(refused, Err(SendError::TooLong { len: DATA_LEN_MAX + 1, max: DATA_LEN_MAX }.into()));
+    let rejected = request(&lane, Service::Application, LONG, &long).await;
+    assert_eq!(rejected, Err(SendError::TooLong { len: DATA_LEN_MAX + 1, max: DATA_LEN_MAX }.into()));
     assert_eq!(request(&lane, Service::Application, LONG, b"after").await.unwrap(), "after");
 }
 

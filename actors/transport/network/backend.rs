@@ -111,11 +111,11 @@ impl Backend for Arc<Network> {
         done: ReplyHandler,
     ) {
         let routes = self.routes.load();
-        let refused = match routes.get(to).and_then(|link| link.lane.get()) {
+        let rejected = match routes.get(to).and_then(|link| link.lane.get()) {
             Some(lane) => lane.request(service, deadline, encode, done),
             None => Err((SendError::NoSession, done)),
         };
-        if let Err((error, done)) = refused {
+        if let Err((error, done)) = rejected {
             self.count_overload(error);
             done.complete(Err(error.into()));
         }
@@ -190,9 +190,9 @@ impl Backend for Arc<Network> {
         *self.before_replacing.lock() = Some(listener);
     }
 
-    fn cut_off(&self, is_cut_off: bool) {
-        self.links().is_cut_off = is_cut_off;
-        if is_cut_off {
+    fn cut_off(&self, is_isolated: bool) {
+        self.links().is_isolated = is_isolated;
+        if is_isolated {
             self.close_all();
         }
     }
@@ -216,7 +216,7 @@ impl Backend for Arc<Network> {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Counts {
             hostile: read(&self.counts.hostile),
-            refused: read(&self.counts.refused),
+            rejected: read(&self.counts.rejected),
             unhandled: read(&self.counts.unhandled),
             overloaded: read(&self.counts.overloaded),
         }

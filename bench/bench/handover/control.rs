@@ -110,18 +110,18 @@ struct RoundTripFigures {
 /// A process cannot be started, or it fails.
 pub(super) fn measure(size: Size) -> Result<TopicLatency, ProcessError> {
     let start = |part, to| BenchProcess::start(Contestant::Handover, part, THREADS, to);
-    let mut founder = start(Role::Caller, None)?;
-    let _: String = founder.read_result()?;
+    let mut bootstrapper = start(Role::Caller, None)?;
+    let _: String = bootstrapper.read_result()?;
     let Size { partitions, partition_bytes } = size;
-    let address: String = founder.execute(&BenchCommand::Fill { partitions, partition_bytes })?;
+    let address: String = bootstrapper.execute(&BenchCommand::Fill { partitions, partition_bytes })?;
 
-    founder.send(&BenchCommand::WatchHandover)?;
+    bootstrapper.send(&BenchCommand::WatchHandover)?;
     let mut newcomer = start(Role::Echo, Some(&address))?;
     let _: String = newcomer.read_result()?;
     let _: String = newcomer.execute(&BenchCommand::Join { partitions })?;
 
-    let during: RoundTripFigures = founder.read_result()?;
-    let alone: RoundTripFigures = founder.execute(&BenchCommand::WatchAlone)?;
+    let during: RoundTripFigures = bootstrapper.read_result()?;
+    let alone: RoundTripFigures = bootstrapper.execute(&BenchCommand::WatchAlone)?;
     Ok(TopicLatency {
         control_p50_ms: during.p50_ms,
         control_p99_ms: during.p99_ms,
@@ -148,13 +148,13 @@ pub(in crate::bench) async fn run_founder(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), OrderError> {
     write_result(&Ok("ready"))?;
-    let mut founded = None;
+    let mut bootstrapped = None;
     while let Some(command) = commands.recv().await {
-        match (command, &founded) {
+        match (command, &bootstrapped) {
             (BenchCommand::Fill { partitions, partition_bytes }, None) => {
                 let node = bootstrap_cluster(Size { partitions, partition_bytes }).await;
                 write_result(&node.as_ref().map(Node::address).map_err(OrderError::failed))?;
-                founded = node.ok();
+                bootstrapped = node.ok();
             }
             (BenchCommand::WatchHandover, Some(node)) => write_result(&measure_handover(node).await)?,
             (BenchCommand::WatchAlone, Some(node)) => write_result(&measure_idle(node).await)?,

@@ -22,7 +22,7 @@ pub(super) const VALUE_LEN: usize = 64 << 10;
 /// Number of clients that fill the partitions.
 const FILLERS: usize = 4;
 /// Maximum time for a write including its retries.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const STOP_AFTER: Duration = Duration::from_secs(60);
 
 /// Running clients. Dropping it stops them.
 #[derive(Debug)]
@@ -203,7 +203,7 @@ fn fill_with(node: &str, keys: &[&String]) -> Result<(), DemoError> {
         loop {
             match client.put(node, key, &value) {
                 RequestOutcome::Done => break,
-                _ if begun.elapsed() < GIVE_UP_AFTER => std::thread::sleep(RETRY_DELAY),
+                _ if begun.elapsed() < STOP_AFTER => std::thread::sleep(RETRY_DELAY),
                 refused => return Err(DemoError::Unexpected(format!("cannot write {key}: {refused:?}"))),
             }
         }

@@ -10,9 +10,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sse_core::{MessageEvent, SseDecoder, SseEvent};
-use tumen::config::{Address, Secret, Value, read_secret_file};
-use tumen::http::shapes;
-use tumen::{https, text};
+use tumen::__cli::{https, read_secret_file, shapes, text};
+use tumen::config::{Address, Secret, Value};
 use tumen_actors::transport::tls;
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
@@ -532,7 +531,9 @@ fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
         (Some(path), _) => {
             read_secret_file(path).map_err(|err| format!("--http-token-file {} {err}", path.display()))
         }
-        (None, Some(token)) => Secret::parse_input(&token).map_err(|err| format!("TUMEN_HTTP_TOKEN {err}")),
+        (None, Some(token)) => Secret::parse_input(&token).map_err(|err| {
+format!("TUMEN_HTTP_TOKEN {err}; it holds one token, and TUMEN_HTTP_TOKEN_FILE names a file with several")
+}),
         (None, None) => return Ok(Vec::new()),
     };
     Ok(secret.map_err(CliError::Token)?.accepted().map(|token| format!("Bearer {}", token.trim())).collect())

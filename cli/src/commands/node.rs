@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
+use tumen::__cli::Signals;
 use tumen::config::{Config, ConfigErrors, Layer, SETTINGS, Setting, Source, Value};
-use tumen::logs;
-use tumen::node::{Node, Signals};
+use tumen::{Node, logs};
 
 use super::output::{print_error, print_line};
 use tumen_bench::child_process;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use tumen::http::shapes::Partitions;
+use tumen::__cli::shapes::Partitions;
 
 use super::backup::{create, restore, state};
 use super::children::{actors, jobs, names, shards, tree};

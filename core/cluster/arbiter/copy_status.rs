@@ -10,7 +10,7 @@ pub struct CopyStatus {
     /// True if a takeover may restore the copy: one was stored, and only nodes that keep it current have written the record since.
     pub is_valid: bool,
     /// The problem with the last attempt to store a copy.
-    pub trouble: Option<CopyTrouble>,
+    pub problem: Option<CopyProblem>,
     /// The time of the copy that the last takeover has found.
     pub copy_time: Option<UnixMillis>,
     /// The time of that takeover, if it has adopted the copy.
@@ -19,7 +19,7 @@ pub struct CopyStatus {
 
 /// Why the copy needs an operator's attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum CopyTrouble {
+pub enum CopyProblem {
     /// The copy has reached three quarters of the store's size limit.
     Large,
     /// The copy would exceed the store's size limit. The store keeps an earlier copy, if it has one.
@@ -28,7 +28,7 @@ pub enum CopyTrouble {
     Failing,
 }
 
-impl CopyTrouble {
+impl CopyProblem {
     /// The name in the record. It never changes.
     const fn name(self) -> &'static str {
         match self {
@@ -42,11 +42,11 @@ impl CopyTrouble {
 impl CopyStatus {
     /// Reads the record's keys that begin with `copy`.
     pub(super) fn parse<'a>(field: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let troubles = [CopyTrouble::Large, CopyTrouble::Outgrown, CopyTrouble::Failing];
+        let problems = [CopyProblem::Large, CopyProblem::Outgrown, CopyProblem::Failing];
         let time = |key: &str| field(key)?.parse().ok().map(UnixMillis);
         Self {
             is_valid: field("copy") == Some("true"),
-            trouble: troubles.into_iter().find(|it| field("copy_trouble") == Some(it.name())),
+            problem: problems.into_iter().find(|it| field("copy_trouble") == Some(it.name())),
             copy_time: time("copy_found"),
             adopted_at: time("copy_adopted"),
         }
@@ -55,7 +55,7 @@ impl CopyStatus {
     /// Returns these keys, each after a space.
     pub(super) fn text(self) -> String {
         let mut text = format!(" copy={}", self.is_valid);
-        text.extend(self.trouble.map(|it| format!(" copy_trouble={}", it.name())));
+        text.extend(self.problem.map(|it| format!(" copy_trouble={}", it.name())));
         text.extend(self.copy_time.map(|time| format!(" copy_found={time}")));
         text.extend(self.adopted_at.map(|time| format!(" copy_adopted={time}")));
         text
@@ -68,6 +68,6 @@ impl CopyStatus {
 
     /// Returns whether the copy may be missing more than the last few seconds of changes.
     pub const fn is_behind(self) -> bool {
-        matches!(self.trouble, Some(CopyTrouble::Outgrown | CopyTrouble::Failing))
+        matches!(self.problem, Some(CopyProblem::Outgrown | CopyProblem::Failing))
     }
 }

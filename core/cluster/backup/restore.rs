@@ -200,8 +200,14 @@ impl Note {
 }
 
 fn storable(text: &str) -> String {
-    let letters = text.chars().take(TEXT_LEN_MAX);
-    letters.map(|letter| if letter.is_control() || "\"\\|".contains(letter) { '?' } else { letter }).collect()
+    let sent_messages = text.chars().take(TEXT_LEN_MAX);
+    sent_messages
+        .map(
+            |sent_message| {
+                if sent_message.is_control() || "\"\\|".contains(sent_message) { '?' } else { sent_message }
+            },
+        )
+        .collect()
 }
 
 /// Requests that a partition's primary confirms that it has a version of the configuration, and that a write quorum has

@@ -32,6 +32,7 @@ pub enum ClusterSetting {
 
 /// Why a setting cannot be changed. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum InvalidSetting {
     /// No setting has this name.
     #[error("unknown setting {0:?}: expected lease, min-replicas, mode, replication or strategy")]
@@ -303,8 +304,8 @@ mod tests {
             ("partitioner", "hash", "fixed"),
             ("heartbeat", "3s", "expected lease, min-replicas, mode, replication or strategy"),
         ] {
-            let refused = ClusterSetting::parse(name, value).unwrap_err().to_string();
-            assert!(refused.contains(part), "{name} {value}: {refused}");
+            let rejected = ClusterSetting::parse(name, value).unwrap_err().to_string();
+            assert!(rejected.contains(part), "{name} {value}: {rejected}");
         }
     }
 

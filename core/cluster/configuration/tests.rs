@@ -102,13 +102,13 @@ fn the_configuration_stays_within_its_limits() {
     let large = "1".repeat(VALUE_LEN_MAX);
     let mut all = Configuration::default();
     let mut id = 0;
-    let refused = loop {
+    let rejected = loop {
         id += 1;
-        if let Err(refused) = all.write(&set(id, &format!("large/{id}"), &large)) {
-            break refused;
+        if let Err(rejected) = all.write(&set(id, &format!("large/{id}"), &large)) {
+            break rejected;
         }
     };
-    assert_eq!((refused, all.len()), (Refused::Full, 63));
+    assert_eq!((rejected, all.len()), (Refused::Full, 63));
     assert!(all.size() <= SIZE_MAX && all.changes_size <= CHANGES_SIZE_MAX);
     assert_eq!(all.write(&set(1 << 20, "large/1", "1")), applied(64), "in place of another there is room");
     for number in 0..KEYS_MAX as u64 {

@@ -43,7 +43,8 @@ pub struct BootstrapRecord {
     /// The name that its nodes are configured with.
     pub name: ClusterName,
     /// Time of the bootstrap.
-    pub founded_at: UnixMillis,
+    #[serde(rename = "founded_at")]
+    pub bootstrapped_at: UnixMillis,
     /// Raised when the cluster continues without a quorum, for example on an operator's request.
     pub generation: Generation,
     /// Settings of each group, sorted by group. The users' group always exists.
@@ -53,9 +54,10 @@ pub struct BootstrapRecord {
 /// A change that the voters are asked to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Bootstrap the cluster. The outcome is [`CommandOutcome::Founded`], or [`CommandOutcome::AlreadyFounded`] with the existing
+    /// Bootstrap the cluster. The outcome is [`CommandOutcome::Bootstrapped`], or [`CommandOutcome::AlreadyBootstrapped`] with the existing
     /// cluster.
-    FoundCluster(BootstrapRecord),
+    #[serde(rename = "FoundCluster")]
+    Bootstrap(BootstrapRecord),
     /// Publish the next snapshot, if the current version is still `based_on`. Answered by [`CommandOutcome::Published`]. With
     /// [`CommandOutcome::Conflict`] or [`CommandOutcome::Invalid`] nothing changed.
     Publish {
@@ -82,7 +84,7 @@ pub enum Command {
     /// Change the cluster's own configuration. Answered by [`CommandOutcome::Configured`].
     Configure(configuration::Write),
     /// Start with this piece of another cluster's configuration. A node sends this before it bootstraps a cluster that
-    /// continues the other one. The outcome is [`CommandOutcome::ConfigurationInherited`]. With [`CommandOutcome::AlreadyFounded`] or
+    /// continues the other one. The outcome is [`CommandOutcome::ConfigurationInherited`]. With [`CommandOutcome::AlreadyBootstrapped`] or
     /// [`CommandOutcome::Invalid`] nothing changed.
     InheritConfiguration(configuration::Inherited),
 }
@@ -106,9 +108,11 @@ pub enum CommandOutcome {
     /// The log entry contains no command.
     NoCommand,
     /// The cluster is bootstrapped.
-    Founded,
+    #[serde(rename = "Founded")]
+    Bootstrapped,
     /// The cluster was already bootstrapped. Nothing changed.
-    AlreadyFounded {
+    #[serde(rename = "AlreadyFounded")]
+    AlreadyBootstrapped {
         /// Id of the existing cluster. It equals the command's if the command was sent twice.
         id: ClusterId,
     },
@@ -118,7 +122,7 @@ pub enum CommandOutcome {
         version: Version,
     },
     /// Result of each update, in the given order. Rejected updates changed nothing.
-    InSyncUpdated(Vec<Result<(), InSyncUpdateRefused>>),
+    InSyncUpdated(Vec<Result<(), InSyncUpdateRejected>>),
     /// Another snapshot or an update of the in-sync replicas came first. Nothing changed. Compute the snapshot again
     /// from the current one.
     Conflict {
@@ -138,7 +142,8 @@ pub enum CommandOutcome {
 pub enum Invalid {
     /// A snapshot and a configuration need a bootstrapped cluster.
     #[error("the cluster is not founded yet; nothing changed; found it first")]
-    NotFounded,
+    #[serde(rename = "NotFounded")]
+    NotBootstrapped,
     /// The groups in the bootstrap record are invalid.
     #[error(
         "the founding's groups are not sorted and unique, have no partitions or replicas, or lack the users' group"
@@ -149,7 +154,8 @@ pub enum Invalid {
     Snapshot(#[from] snapshot::Invalid),
     /// The snapshot belongs to another cluster, or contradicts the committed bootstrap record.
     #[error("the snapshot does not match the cluster's founding: {0} differs")]
-    FoundingMismatch(String),
+    #[serde(rename = "FoundingMismatch")]
+    BootstrapMismatch(String),
     /// The inherited configuration exceeds the limits of a configuration.
     #[error("the inherited configuration exceeds the limits of a configuration; nothing changed")]
     ConfigurationTooLarge,
@@ -157,7 +163,7 @@ pub enum Invalid {
 
 /// Why an update of the in-sync replicas was rejected. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum InSyncUpdateRefused {
+pub enum InSyncUpdateRejected {
     /// The current snapshot has no such partition.
     #[error("the cluster has no {0}")]
     NoPartition(PartitionId),
@@ -183,13 +189,15 @@ impl ControlState {
     /// Applies one committed command. Every voter calls this with the same commands in the same order.
     pub fn apply(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::FoundCluster(bootstrap) => self.apply_bootstrap(bootstrap),
+            Command::Bootstrap(bootstrap) => self.apply_bootstrap(bootstrap),
             Command::Publish { based_on, outline } => self.apply_publish(*based_on, outline, None),
             Command::UpdateInSync(steps) => self.apply_in_sync_updates(steps),
             Command::AcceptLoss { based_on, outline, partition, survivors } => {
                 self.apply_publish(*based_on, outline, Some((*partition, survivors)))
             }
-            Command::Configure(_) if self.bootstrap.is_none() => CommandOutcome::Invalid(Invalid::NotFounded),
+            Command::Configure(_) if self.bootstrap.is_none() => {
+                CommandOutcome::Invalid(Invalid::NotBootstrapped)
+            }
             Command::Configure(write) => {
                 CommandOutcome::Configured(Arc::make_mut(&mut self.configuration).write(write))
             }
@@ -199,7 +207,7 @@ impl ControlState {
 
     fn apply_inherit(&mut self, piece: &configuration::Inherited) -> CommandOutcome {
         if let Some(existing) = &self.bootstrap {
-            return CommandOutcome::AlreadyFounded { id: existing.id };
+            return CommandOutcome::AlreadyBootstrapped { id: existing.id };
         }
         match Arc::make_mut(&mut self.configuration).inherit(piece) {
             true => CommandOutcome::ConfigurationInherited,
@@ -209,13 +217,13 @@ impl ControlState {
 
     fn apply_bootstrap(&mut self, bootstrap: &BootstrapRecord) -> CommandOutcome {
         if let Some(existing) = &self.bootstrap {
-            return CommandOutcome::AlreadyFounded { id: existing.id };
+            return CommandOutcome::AlreadyBootstrapped { id: existing.id };
         }
         if let Err(err) = bootstrap.validate() {
             return CommandOutcome::Invalid(err);
         }
         self.bootstrap = Some(bootstrap.clone());
-        CommandOutcome::Founded
+        CommandOutcome::Bootstrapped
     }
 
     fn apply_publish(
@@ -251,8 +259,8 @@ impl ControlState {
 
     fn apply_in_sync_updates(&mut self, updates: &[InSyncUpdate]) -> CommandOutcome {
         let Some(current) = &self.snapshot else {
-            let refused = |update: &InSyncUpdate| Err(InSyncUpdateRefused::NoPartition(update.partition));
-            return CommandOutcome::InSyncUpdated(updates.iter().map(refused).collect());
+            let rejected = |update: &InSyncUpdate| Err(InSyncUpdateRejected::NoPartition(update.partition));
+            return CommandOutcome::InSyncUpdated(updates.iter().map(rejected).collect());
         };
 
         let mut next = Snapshot::clone(current);
@@ -266,7 +274,7 @@ impl ControlState {
 
     /// Returns the snapshot if it may be the next one.
     fn check_next(&self, snapshot: Snapshot) -> Result<Snapshot, Invalid> {
-        let bootstrap = self.bootstrap.as_ref().ok_or(Invalid::NotFounded)?;
+        let bootstrap = self.bootstrap.as_ref().ok_or(Invalid::NotBootstrapped)?;
         snapshot.validate()?;
         bootstrap.check_matches(&snapshot)?;
         match &self.snapshot {
@@ -285,7 +293,7 @@ impl ControlState {
         partition: PartitionId,
         survivors: &[ReplicaId],
     ) -> Result<Snapshot, Invalid> {
-        let bootstrap = self.bootstrap.as_ref().ok_or(Invalid::NotFounded)?;
+        let bootstrap = self.bootstrap.as_ref().ok_or(Invalid::NotBootstrapped)?;
         let after_loss = previous.with_loss_accepted(partition, survivors)?;
         let snapshot = outline.complete(Some(&after_loss));
 
@@ -300,14 +308,14 @@ impl ControlState {
 }
 
 /// Applies one update of the in-sync replicas, if it fits.
-fn apply_in_sync_update(snapshot: &mut Snapshot, update: &InSyncUpdate) -> Result<(), InSyncUpdateRefused> {
+fn apply_in_sync_update(snapshot: &mut Snapshot, update: &InSyncUpdate) -> Result<(), InSyncUpdateRejected> {
     let assignment = snapshot
         .assignment_mut(update.partition)
-        .ok_or(InSyncUpdateRefused::NoPartition(update.partition))?;
+        .ok_or(InSyncUpdateRejected::NoPartition(update.partition))?;
     let epoch = assignment.epoch;
     let revision = assignment.revision;
     if (update.epoch, update.revision) != (epoch, revision) {
-        return Err(InSyncUpdateRefused::Outdated { epoch, revision });
+        return Err(InSyncUpdateRejected::Outdated { epoch, revision });
     }
 
     let next = assignment.record().changed(&update.change)?;
@@ -328,7 +336,7 @@ impl BootstrapRecord {
 
     /// Checks that `snapshot` belongs to this cluster.
     fn check_matches(&self, snapshot: &Snapshot) -> Result<(), Invalid> {
-        let mismatch = |what: &str| Err(Invalid::FoundingMismatch(what.to_owned()));
+        let mismatch = |what: &str| Err(Invalid::BootstrapMismatch(what.to_owned()));
         if snapshot.cluster != self.id {
             return mismatch("the cluster's id");
         }
@@ -343,7 +351,7 @@ impl BootstrapRecord {
 
     /// Checks that `snapshot` may be the first one: it has the committed groups, and all its counters are at their start.
     fn check_first(&self, snapshot: &Snapshot) -> Result<(), Invalid> {
-        let mismatch = |what: &str| Err(Invalid::FoundingMismatch(what.to_owned()));
+        let mismatch = |what: &str| Err(Invalid::BootstrapMismatch(what.to_owned()));
         if snapshot.order() != (Version::ZERO.next(), 0) {
             return mismatch("the first version");
         }

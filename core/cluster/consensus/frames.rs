@@ -16,7 +16,7 @@ pub enum LeaseFrame {
     Request(lease::Request),
     /// The reply of the leader, or of a node that is not the leader.
     Reply(lease::Reply),
-    /// The sender needs a lease of this length. Sent to the leader, if all members have `Feature::LeaseSetting`.
+    /// The sender needs a lease of this length. Sent to the leader.
     Need(Duration),
 }
 
@@ -50,6 +50,6 @@ pub enum CoordinatorFrame {
         /// True if the sender's current snapshot still contains the receiver as a member that may serve.
         receiver_may_serve: bool,
     },
-    /// As [`Self::RequestRelease`], for moves that only improve the balance. The receiver has `Feature::OptionalMoves`.
+    /// As [`Self::RequestRelease`], for moves that only improve the balance.
     RequestOptionalRelease(Vec<lease::Release>),
 }

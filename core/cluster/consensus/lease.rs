@@ -34,7 +34,7 @@ pub use contacts::Contacts;
 pub use grantor::{Grantor, ProposalError, ProposalId, RequestOutcome};
 pub use holder::{Action, Holder};
 pub use need::Need;
-pub use setting::{AUTOMATIC_MAX, AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting};
+pub use setting::{AUTOMATIC_MAX, AUTOMATIC_MIN, DEFAULT_LENGTH, Origin, Setting};
 pub use tuner::Tuner;
 
 use crate::cluster::placement::snapshot::Snapshot;
@@ -116,7 +116,8 @@ pub enum Decision {
         newest: SnapshotId,
     },
     /// No lease. A lease that the node still holds stays valid until its end.
-    Refused(LeaseDenial),
+    #[serde(rename = "Refused")]
+    Rejected(LeaseDenial),
 }
 
 /// Why a node grants no lease. Nothing changed; the holder retries automatically.
@@ -179,7 +180,7 @@ pub const LENGTH_SECONDS_MAX: u64 = 3600;
 
 impl Default for Config {
     fn default() -> Self {
-        Self { length: FORMER_DEFAULT, drift_ppm: 100_000, election_timeout_max: Duration::from_millis(300) }
+        Self { length: DEFAULT_LENGTH, drift_ppm: 100_000, election_timeout_max: Duration::from_millis(300) }
     }
 }
 

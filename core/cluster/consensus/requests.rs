@@ -64,25 +64,19 @@ pub enum ClusterRequest {
         /// Version of the snapshot that the sender has.
         known: Version,
     },
-    /// Report what this node has of each partition. Every node with
-    /// [`Feature::Recovery`](crate::cluster::feature::Feature::Recovery) responds, with [`ClusterReply::Replicas`].
+    /// Report what this node has of each partition. Every node responds, with [`ClusterReply::Replicas`].
     ListReplicas,
-    /// Change a setting of the cluster. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it
-    /// only if the leader has
-    /// [`Feature::ClusterSettings`](crate::cluster::feature::Feature).
+    /// Change a setting of the cluster. Answered by [`ClusterReply::SettingApplied`] once every node applies it.
     ChangeSetting(ClusterSetting),
-    /// Switch to the newest format. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it only if
-    /// the leader has [`Feature::Tables`](crate::cluster::feature::Feature::Tables).
+    /// Raise the cluster's version. Answered by [`ClusterReply::SettingApplied`] once every node applies it.
     Upgrade,
     /// Report what would remain if the loss of this partition were accepted. Its primary responds with
-    /// [`ClusterReply::LostReleased`], and releases nothing. Send it only if that node has
-    /// [`Feature::Repairs`](crate::cluster::feature::Feature::Repairs).
+    /// [`ClusterReply::LostReleased`], and releases nothing.
     PreviewLoss {
         /// The partition.
         partition: PartitionId,
     },
-    /// Change the lease. `None` lets the cluster choose. Answered by [`ClusterReply::SettingApplied`]. Send it only if the
-    /// leader has [`Feature::LeaseSetting`](crate::cluster::feature::Feature::LeaseSetting).
+    /// Change the lease. `None` lets the cluster choose. Answered by [`ClusterReply::SettingApplied`].
     SetLease(Option<Duration>),
     /// Report the remaining time of this node's own [permit](crate::cluster::arbiter::Permit). Every node with
     /// [`Mark::Arbiter`](crate::cluster::membership::start_marks::Mark::Arbiter) responds, with

@@ -1,7 +1,7 @@
 //! The stable identity of replicated kinds: which kind an id in a log stands for, and when a kind may run.
 //!
 //! ```text
-//!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2    as older versions number them
+//!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2
 //!  every later kind ──────────────────────────────────────────────▶ its name    in each log entry and state snapshot
 //! ```
 //!
@@ -17,9 +17,8 @@ use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::membership::member::Member;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::{Mode, Snapshot};
-use crate::compat::kind_ids::NEEDS_KIND_NAMES;
-pub use crate::compat::kind_ids::UnknownKindIds;
 use crate::ids::{ClusterId, GroupId, Kind, KindId, KindIndex, NodeBoot, PartitionId};
+pub use crate::migrations::UnknownKindIds;
 use crate::table::entities::WORKER_KIND;
 
 /// The table of kind ids: the kinds that one cluster's log entries and state snapshots refer to by a number.
@@ -106,6 +105,19 @@ impl KnownKinds {
         Self { own: own.into_iter().collect(), ..Self::default() }
     }
 
+    /// The table that this program's replicated kinds would get.
+    pub fn own_kind_ids(&self) -> KindIdTable {
+        let replicated = self.own.iter().filter(|(_, is_replicated)| **is_replicated);
+        KindIdTable::new(replicated.map(|(kind, _)| kind.clone()))
+    }
+
+    /// Returns the table for a new cluster of these members. This node may be a witness, which has none of the kinds.
+    pub fn first_kind_ids(&self, members: &[Member]) -> KindIdTable {
+        let first = members.iter().find(|member| member.info.weight > 0);
+        let greeted = first.and_then(|member| self.peers.get(member.id()));
+        greeted.map_or_else(|| self.own_kind_ids(), |peer| peer.replicated.clone())
+    }
+
     /// This snapshot was stored alongside the replicas on this node.
     pub fn handle_stored(&mut self, snapshot: Arc<Snapshot>) {
         match KindIdTable::recorded_in(&snapshot) {
@@ -162,16 +174,13 @@ impl KnownKinds {
 
 impl Snapshot {
     /// Returns whether the user partitions must keep replicated state from now on, because a member has
-    /// registered the first replicated kind. An older version without such a kind wouldn't open its
-    /// partitions.
+    /// registered the first replicated kind.
     pub fn gets_replicated_state(&self) -> bool {
-        !self.users().spec.replicated
-            && self.members.iter().any(|member| member.info.shows(Mark::Replicates))
-            && self.reads_kind_names()
+        !self.users().spec.replicated && self.members.iter().any(|member| member.info.shows(Mark::Replicates))
     }
 
-    /// Returns whether a partition has a log. Older versions keep a log for their replicated kinds even if
-    /// the group's settings don't require one.
+    /// Returns whether a partition has a log. A cluster may have begun with replicated kinds although its
+    /// settings didn't require a log.
     pub fn has_log(&self, partition: PartitionId, kind_ids: Option<&KindIdTable>) -> bool {
         partition.group != GroupId::Users
             || self.users().spec.replicated
@@ -180,20 +189,8 @@ impl Snapshot {
     }
 
     /// Returns why a replicated kind that declares this mode must not run in the user partitions yet.
-    pub fn kind_obstacle(
-        &self,
-        kind_ids: &KindIdTable,
-        kind: &Kind,
-        mode: Option<Mode>,
-    ) -> Option<&'static str> {
+    pub fn kind_obstacle(&self, kind: &Kind, mode: Option<Mode>) -> Option<&'static str> {
         let spec = &self.users().spec;
-        let is_allowed = match kind_ids.id_of(kind) {
-            KindId::Index(_) => spec.replicated || !kind_ids.workers().is_empty(),
-            KindId::Name(_) => spec.replicated && self.reads_kind_names(),
-        };
-        if !is_allowed {
-            return Some(NEEDS_KIND_NAMES);
-        }
         // A replica waits for its disk only if a kind of its own program demands that.
         let lacks_kind = |member: &Member| {
             member.status.may_serve()

@@ -128,9 +128,7 @@ impl Snapshot {
             return None;
         }
         match kind {
-            PartitionKind::Worker(WORKER_KIND) | PartitionKind::Entity(_) => {
-                member.info.blocks_entities().then(|| "no partition can store its first entity".to_owned())
-            }
+            PartitionKind::Worker(WORKER_KIND) | PartitionKind::Entity(_) => None,
             PartitionKind::Worker(_) => {
                 let mut hosts = holders(&self.members).filter(|node| node.runs(kind));
                 let may_be_strong = hosts.all(|node| node.shows(Mark::StrongKind));

@@ -29,8 +29,8 @@ pub struct ClusterVersion {
 }
 
 impl ClusterVersion {
-    /// The version of a cluster whose snapshots record none. Its format and its data may still keep some nodes out.
-    pub const UNRAISED: Self = Self { release: Release::V0_1_14, oldest_admitted: Release::V0_1_0 };
+    /// The version of a cluster whose snapshots record none.
+    pub const UNRAISED: Self = Self { release: Release::V0_1_14, oldest_admitted: Release::V0_1_14 };
     /// The version of this build.
     pub const CURRENT: Self = Self { release: Release::CURRENT, oldest_admitted: Release::CURRENT };
 

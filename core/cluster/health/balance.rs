@@ -41,7 +41,7 @@ impl Balance {
     }
 
     fn of_group(snapshot: &Snapshot, group: &GroupPlan) -> Self {
-        let is_on_voters = directory_replicas::follow_voters(group.id, &group.spec, &snapshot.members);
+        let is_on_voters = directory_replicas::follow_voters(group.id, &group.spec);
         let is_left_out =
             |member: &Member| is_on_voters && directory_replicas::held_by(snapshot, group, member) == 0;
 

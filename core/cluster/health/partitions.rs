@@ -164,7 +164,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
         let planned = expected_replicas(view, assignment).min(total);
         let there = match told {
             // A primary counts replicas as present if their nodes are members of its snapshot.
-            Some(told) if view.is_cut_off() => told.here.min(planned),
+            Some(told) if view.is_isolated() => told.here.min(planned),
             Some(told) => told.here,
             None => planned,
         };
@@ -216,11 +216,11 @@ pub(super) fn partition_problems(
     let wanted = partitions.iter().map(|one| u64::from(one.total)).sum();
     let missing = |one: &PartitionHealth| one.total - one.planned;
     let joining = |one: &PartitionHealth| one.planned.saturating_sub(one.healthy);
-    if let Some((troubled, copies)) = lacking(partitions, missing) {
-        found.push(Reason::CopiesMissing { troubled, copies, wanted });
+    if let Some((unhealthy, copies)) = lacking(partitions, missing) {
+        found.push(Reason::CopiesMissing { troubled: unhealthy, copies, wanted });
     }
-    if let Some((troubled, copies)) = lacking(partitions, joining) {
-        found.push(Reason::CopiesJoining { troubled, copies, wanted });
+    if let Some((unhealthy, copies)) = lacking(partitions, joining) {
+        found.push(Reason::CopiesJoining { troubled: unhealthy, copies, wanted });
     }
 
     // A lag that counts already continues to count until it is below half of the threshold.
@@ -254,8 +254,8 @@ fn affected(partitions: &[PartitionHealth], is_so: impl Fn(&PartitionHealth) -> 
 
 /// Returns the partitions that are missing replicas by one measure, and the number of missing replicas.
 fn lacking(partitions: &[PartitionHealth], of: impl Fn(&PartitionHealth) -> u32) -> Option<(Troubled, u64)> {
-    let troubled = affected(partitions, |one| of(one) > 0)?;
-    Some((troubled, partitions.iter().map(|one| u64::from(of(one))).sum()))
+    let unhealthy = affected(partitions, |one| of(one) > 0)?;
+    Some((unhealthy, partitions.iter().map(|one| u64::from(of(one))).sum()))
 }
 
 /// Returns the partitions with at least this lag, and the largest lag.

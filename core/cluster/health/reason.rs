@@ -448,7 +448,7 @@ impl Reason {
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
             Self::UnknownData(_) => "unknown_data",
-            Self::ActorsTroubled { trouble, .. } => trouble.code(),
+            Self::ActorsTroubled { trouble: problem, .. } => problem.code(),
             Self::DiskStalled { .. } => "disk_stalled",
             Self::ShortOfRoom { resource: Resource::Disk, is_full: false, .. } => "disk_low",
             Self::ShortOfRoom { resource: Resource::Disk, is_full: true, .. }
@@ -574,18 +574,18 @@ impl Reason {
     /// The partition that this reason mentions, if any.
     pub const fn partition(&self) -> Option<PartitionId> {
         match self {
-            Self::PartitionsLost(troubled)
-            | Self::PartitionsUnserved(troubled)
-            | Self::PartitionsStalled(troubled)
-            | Self::PartitionsOpening(troubled)
-            | Self::SingleReplica(troubled)
-            | Self::KeysFull(troubled)
-            | Self::UnknownData(troubled)
-            | Self::CopiesMissing { troubled, .. }
-            | Self::CopiesJoining { troubled, .. }
-            | Self::TablesDamaged { troubled, .. }
-            | Self::CopiesBehind(Lag { troubled, .. })
-            | Self::WritesRefused(Lag { troubled, .. }) => Some(troubled.first),
+            Self::PartitionsLost(unhealthy)
+            | Self::PartitionsUnserved(unhealthy)
+            | Self::PartitionsStalled(unhealthy)
+            | Self::PartitionsOpening(unhealthy)
+            | Self::SingleReplica(unhealthy)
+            | Self::KeysFull(unhealthy)
+            | Self::UnknownData(unhealthy)
+            | Self::CopiesMissing { troubled: unhealthy, .. }
+            | Self::CopiesJoining { troubled: unhealthy, .. }
+            | Self::TablesDamaged { troubled: unhealthy, .. }
+            | Self::CopiesBehind(Lag { troubled: unhealthy, .. })
+            | Self::WritesRefused(Lag { troubled: unhealthy, .. }) => Some(unhealthy.first),
             Self::WritesMaybeLost { partitions } => partitions.as_slice().first().copied(),
             _ => None,
         }
@@ -594,24 +594,24 @@ impl Reason {
     /// The reason's numbers, each with its name.
     pub fn numbers(&self) -> Vec<(&'static str, u64)> {
         match self {
-            Self::PartitionsLost(troubled)
-            | Self::PartitionsUnserved(troubled)
-            | Self::PartitionsStalled(troubled)
-            | Self::SingleReplica(troubled)
-            | Self::PartitionsOpening(troubled) => vec![("partitions", troubled.partitions)],
-            Self::CopiesMissing { troubled, copies, wanted }
-            | Self::CopiesJoining { troubled, copies, wanted } => {
-                vec![("copies", *copies), ("partitions", troubled.partitions), ("wanted", *wanted)]
+            Self::PartitionsLost(unhealthy)
+            | Self::PartitionsUnserved(unhealthy)
+            | Self::PartitionsStalled(unhealthy)
+            | Self::SingleReplica(unhealthy)
+            | Self::PartitionsOpening(unhealthy) => vec![("partitions", unhealthy.partitions)],
+            Self::CopiesMissing { troubled: unhealthy, copies, wanted }
+            | Self::CopiesJoining { troubled: unhealthy, copies, wanted } => {
+                vec![("copies", *copies), ("partitions", unhealthy.partitions), ("wanted", *wanted)]
             }
             Self::CopiesBehind(lag) | Self::WritesRefused(lag) => {
                 vec![("entries", lag.entries), ("limit", lag.limit), ("partitions", lag.troubled.partitions)]
             }
             Self::PrimariesUneven { moves } | Self::CopiesUneven { moves } => vec![("moves", *moves)],
-            Self::KeysFull(troubled) => {
+            Self::KeysFull(unhealthy) => {
                 vec![
                     ("bytes_limit", REPLIES_LEN_MAX as u64),
                     ("limit", KEYS_MAX as u64),
-                    ("partitions", troubled.partitions),
+                    ("partitions", unhealthy.partitions),
                 ]
             }
             Self::FailbackPaused(paused) => {
@@ -622,8 +622,8 @@ impl Reason {
                 vec![("limit_ms", *limit_ms), ("round_trip_ms", *round_trip_ms)]
             }
             Self::WritesMaybeLost { partitions } => vec![("partitions", partitions.len() as u64)],
-            Self::TablesDamaged { troubled, .. } | Self::UnknownData(troubled) => {
-                vec![("partitions", troubled.partitions)]
+            Self::TablesDamaged { troubled: unhealthy, .. } | Self::UnknownData(unhealthy) => {
+                vec![("partitions", unhealthy.partitions)]
             }
             Self::LinkCut { links } => vec![("links", links.len() as u64)],
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
@@ -807,23 +807,23 @@ impl fmt::Display for Reason {
                 let are = are(one.partitions);
                 write!(f, "{} {are} not open yet: the primary is waiting for other replicas", of(one))
             }
-            Self::CopiesMissing { troubled, copies, wanted } => {
-                write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of_both(troubled))
+            Self::CopiesMissing { troubled: unhealthy, copies, wanted } => {
+                write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of_both(unhealthy))
             }
-            Self::CopiesJoining { troubled, copies, wanted } => {
+            Self::CopiesJoining { troubled: unhealthy, copies, wanted } => {
                 write!(
                     f,
                     "{copies} of {wanted} replicas {} not in sync yet, in {}",
                     are(*copies),
-                    of_both(troubled)
+                    of_both(unhealthy)
                 )
             }
-            Self::CopiesBehind(Lag { troubled, entries, limit }) => {
-                let first = troubled.first;
+            Self::CopiesBehind(Lag { troubled: unhealthy, entries, limit }) => {
+                let first = unhealthy.first;
                 write!(f, "a replica of {first} lags by {entries} entries, the limit is {limit}")
             }
-            Self::WritesRefused(Lag { troubled, entries, .. }) => {
-                let first = troubled.first;
+            Self::WritesRefused(Lag { troubled: unhealthy, entries, .. }) => {
+                let first = unhealthy.first;
                 write!(f, "{first} rejects writes: {entries} log entries are waiting for other replicas")
             }
             Self::RestoreUnfinished { source, .. } if source == restore::AWAITED => f.write_str(
@@ -901,9 +901,9 @@ impl fmt::Display for Reason {
                     resource.advice()
                 )
             }
-            Self::TablesDamaged { node, stage, troubled, details, .. } => {
+            Self::TablesDamaged { node, stage, troubled: unhealthy, details, .. } => {
                 write!(f, "{node} {}: {}", stage.predicate(), details.join("; "))?;
-                match troubled.partitions.saturating_sub(details.len() as u64) {
+                match unhealthy.partitions.saturating_sub(details.len() as u64) {
                     0 => Ok(()),
                     more => write!(f, "; and in {more} more partitions"),
                 }

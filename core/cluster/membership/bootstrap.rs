@@ -1,5 +1,5 @@
 //! Decides when a node bootstraps a new cluster. It may do so only once it is sure that no live node belongs to an
-//! existing one. A node that may bootstrap is called a *founder*.
+//! existing one.
 //!
 //! ```text
 //!  a connected node belongs to a cluster ───────────▶ Join      this node asks for a lease there
@@ -10,7 +10,7 @@
 //!  none of these ───────────────────────────────────▶ FoundCluster
 //! ```
 //!
-//! Members dial their seeds and any lost member several times a second, so a founder that listens for a second receives
+//! Members dial their seeds and any lost member several times a second, so a bootstrapping node that listens for a second receives
 //! a dial from each of them. But a member's silence does not prove that it is gone, so [`members_file`] remembers the
 //! members for the next start.
 
@@ -21,20 +21,20 @@ use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::membership::start_marks::Mark;
 use crate::ids::NodeName;
 
-/// Interval between a founder's checks, in milliseconds.
+/// Interval between a bootstrapping node's checks, in milliseconds.
 pub const CHECK_INTERVAL_MS: u64 = 20;
-/// Number of checks for which a founder listens if other nodes may know its address: one second. It counts checks instead of
+/// Number of checks for which a bootstrapping node listens if other nodes may know its address: one second. It counts checks instead of
 /// time, because a frozen process has not been listening.
 pub const LISTEN_CHECKS: u32 = 50;
 
-/// Start options of a founder.
+/// Start options of a bootstrapping node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Number of nodes that bootstrap the cluster together; 1 for a single node.
     pub expected_nodes: usize,
     /// True if other nodes may know the address from an earlier run. Never true if the system chose the port.
     pub is_findable: bool,
-    /// True if the founder waits for the members of its previous cluster. It does not if availability has priority,
+    /// True if the bootstrapping node waits for the members of its previous cluster. It does not if availability has priority,
     /// because sides that meet later merge.
     pub waits_for_members: bool,
 }
@@ -48,11 +48,11 @@ pub enum Search {
     Unanswered(Vec<String>),
 }
 
-/// Next action of a founder.
+/// Next action of a bootstrapping node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapAction {
     /// Bootstrap a cluster.
-    FoundCluster,
+    Bootstrap,
     /// Ask for a lease, because a connected node belongs to a cluster.
     Join,
     /// Dial these members of the previous cluster. They may still be alive, or their disks may contain its data.
@@ -61,7 +61,7 @@ pub enum BootstrapAction {
     WaitForSeeds(Search),
     /// Wait for nodes that know this one.
     Listen,
-    /// Wait for more nodes, or for another founder.
+    /// Wait for more nodes, or for another bootstrapping node.
     WaitForNodes,
 }
 
@@ -81,7 +81,7 @@ pub struct BootstrapDecision {
 }
 
 impl BootstrapDecision {
-    /// Creates a founder named `me` that was in a cluster with `members` before.
+    /// Creates a bootstrapping node named `me` that was in a cluster with `members` before.
     pub const fn new(me: NodeName, config: Config, members: Vec<KnownMember>) -> Self {
         let search = Search::Unanswered(Vec::new());
         Self { me, config, checks: 0, members, search, ignores_seeds: false, clear_checks: 0 }
@@ -137,7 +137,7 @@ impl BootstrapDecision {
             self.clear_checks = clear_checks + 1;
             BootstrapAction::Listen
         } else {
-            BootstrapAction::FoundCluster
+            BootstrapAction::Bootstrap
         }
     }
 
@@ -147,11 +147,11 @@ impl BootstrapDecision {
         !all_answered && is_patient && !self.ignores_seeds
     }
 
-    /// Returns whether `peer` should bootstrap the cluster instead: the founder with the lowest name does. If several
-    /// nodes are expected, all of them are founders, even those whose version does not announce it.
+    /// Returns whether `peer` should bootstrap the cluster instead: the bootstrapping node with the lowest name does. If several
+    /// nodes are expected, all of them are bootstrapping nodes, even those whose version does not announce it.
     fn yields_to(&self, peer: &Greeting) -> bool {
-        let founds = self.config.expected_nodes > 1 || peer.info.shows(Mark::Founds);
-        founds && *peer.info.name() < self.me
+        let bootstraps = self.config.expected_nodes > 1 || peer.info.shows(Mark::Bootstraps);
+        bootstraps && *peer.info.name() < self.me
     }
 }
 

@@ -124,8 +124,7 @@ pub fn value(boot: Boot, departure: Departure) -> Json {
     json(format_args!("{}:{}", boot.0, text(departure)))
 }
 
-/// Like [`value`], with the number of replicas and primaries that the node has to hand over. Older releases would ignore
-/// such a departure. Write it only if all members have [`Feature::NodeOrders`](crate::cluster::feature::Feature::NodeOrders).
+/// Like [`value`], with the number of replicas and primaries that the node has to hand over.
 pub fn value_with_moves(boot: Boot, departure: Departure, moves: u32) -> Json {
     json(format_args!("{}:{}:{moves}", boot.0, text(departure)))
 }

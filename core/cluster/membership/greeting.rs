@@ -1,13 +1,13 @@
 //! The first messages of two nodes on a new connection, and the reasons why one node rejects the other.
 
+mod modes;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::consensus::lease;
-use crate::cluster::deploys::release::Release;
-use crate::cluster::deploys::requirements::Requirements;
-use crate::cluster::feature::Feature;
+use crate::cluster::deploys::admission::Admission;
 use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::membership::sides::SplitPolicy;
 use crate::cluster::membership::start_marks::Mark;
@@ -32,13 +32,13 @@ pub struct Greeting {
     /// The kinds of replicated worker that the sender hosts, each with its acknowledgement mode. `None` selects the
     /// cluster's mode.
     pub modes: Vec<(Kind, Option<Mode>)>,
-    /// The sender's lease settings. The length is the one that a node without [`Feature::LeaseSetting`] must have.
+    /// The sender's lease settings. The length counts only while no snapshot records one.
     pub lease: lease::Config,
     /// The sender's priority, consistency or availability, while nodes cannot reach each other.
     pub consistency: SplitPolicy,
-    /// What the sender's data requires of its peers. It is not sent, because each node checks its own.
+    /// The versions that the sender accepts. It is not sent, because each node checks its own.
     #[serde(skip)]
-    pub requirements: Option<Requirements>,
+    pub admission: Option<Admission>,
 }
 
 /// A bootstrapped cluster, as one of its nodes describes it.
@@ -47,7 +47,8 @@ pub struct ClusterSummary {
     /// The cluster's random identity.
     pub id: ClusterId,
     /// Time of its bootstrap.
-    pub founded_at: UnixMillis,
+    #[serde(rename = "founded_at")]
+    pub bootstrapped_at: UnixMillis,
     /// Its generation. A side of a split cluster that bootstraps its own cluster has the next generation.
     pub generation: Generation,
     /// Version of the newest snapshot that the sender knows.
@@ -86,7 +87,7 @@ impl ClusterSummary {
     pub fn meet(&self, theirs: &Self) -> MeetingOutcome {
         match (self.is_disposable(), theirs.is_disposable()) {
             _ if self.id == theirs.id => MeetingOutcome::Compatible,
-            (true, true) if (self.founded_at, self.id) < (theirs.founded_at, theirs.id) => {
+            (true, true) if (self.bootstrapped_at, self.id) < (theirs.bootstrapped_at, theirs.id) => {
                 MeetingOutcome::TheyYield
             }
             (true, _) => MeetingOutcome::Yield,
@@ -223,8 +224,7 @@ impl Greeting {
     /// Returns whether one of the two, as a leader, would wait for its own lease instead of a committed one.
     fn needs_same_lease(&self, theirs: &Self) -> bool {
         let either_shows = |mark| self.info.shows(mark) || theirs.info.shows(mark);
-        self.info.release().min(theirs.info.release()) < Release::V0_1_6
-            || (either_shows(Mark::LeaseUnrecorded) && !either_shows(Mark::LeaseRecorded))
+        either_shows(Mark::LeaseUnrecorded) && !either_shows(Mark::LeaseRecorded)
     }
 
     fn mismatches(&self, theirs: &Self) -> Vec<SettingMismatch> {
@@ -239,15 +239,7 @@ impl Greeting {
 
         compare("consistency", self.consistency.to_string(), theirs.consistency.to_string());
         if self.needs_same_lease(theirs) {
-            let mut length = format!("{:?}", theirs.lease.length);
-            if self.lease.length != theirs.lease.length && self.info.shows(Mark::LeaseRecorded) {
-                length = format!(
-                    "{length} (start {} with tumen 0.1.6 or later or with --lease {:?}, or run `tumen cluster set lease {length}`)",
-                    theirs.info.name(),
-                    self.lease.length
-                );
-            }
-            compare("lease length", format!("{:?}", self.lease.length), length);
+            compare("lease length", format!("{:?}", self.lease.length), format!("{:?}", theirs.lease.length));
         }
         compare("lease drift", self.lease.drift_ppm.to_string(), theirs.lease.drift_ppm.to_string());
 
@@ -272,24 +264,7 @@ impl Greeting {
             compare(&format!("mode of {kind}"), shown(ours), shown(theirs));
         }
 
-        // A disposable cluster yields, and takes the other cluster's kind ids.
-        if let Some(adopted) = self.kind_ids()
-            && !self.member_of.as_ref().is_some_and(ClusterSummary::is_disposable)
-            && adopted.kind_ids.is_misread_by(&theirs.info, &theirs.replicated_kinds())
-        {
-            let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
-            compare(setting, adopted.kind_ids.to_string(), theirs.replicated_kinds().to_string());
-        }
-
-        // An older leader would make a caller a voter.
-        if self.info.is_caller() && !theirs.info.has(Feature::Supervision) {
-            let setting =
-                "the version of tumen, which must be 0.1.6 or later on all nodes before a caller joins,";
-            compare(setting, "that of a caller".to_owned(), "older".to_owned());
-        }
-
-        found.extend(self.format_mismatch(theirs));
-        found.extend(self.unmet_requirement(theirs));
+        found.extend(self.admission.and_then(|admission| admission.rejection(self, theirs)));
         found
     }
 }

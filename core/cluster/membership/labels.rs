@@ -3,7 +3,6 @@
 use std::fmt;
 
 use super::member::{NodeInfo, Zone};
-use crate::cluster::feature::Feature;
 use crate::ids::NodeName;
 
 /// The labels of a node, sorted and without duplicates.
@@ -80,8 +79,6 @@ pub struct NodeTraits {
     pub labels: Labels,
     /// The node's zone, if it has one.
     pub zone: Option<Zone>,
-    /// True if the node's version knows no labels.
-    pub(crate) is_older: bool,
 }
 
 impl NodeTraits {
@@ -93,6 +90,6 @@ impl NodeTraits {
 
 impl From<&NodeInfo> for NodeTraits {
     fn from(info: &NodeInfo) -> Self {
-        Self { labels: info.labels(), zone: info.zone.clone(), is_older: !info.has(Feature::Shards) }
+        Self { labels: info.labels(), zone: info.zone.clone() }
     }
 }

@@ -110,7 +110,7 @@ impl<'a> LocalView<'a> {
     }
 
     /// Returns whether the node is isolated from the majority of the voters.
-    pub const fn is_cut_off(&self) -> bool {
+    pub const fn is_isolated(&self) -> bool {
         self.cut_off
     }
 

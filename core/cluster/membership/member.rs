@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use super::services::{Announcement, child_kinds_of, record_newest_format, workers_of};
 pub use crate::assignment::weights::{WEIGHT_DEFAULT, WEIGHT_MAX};
-pub use crate::compat::services::{Announcement, child_kinds_of, workers_of};
 pub use crate::ids::Zone;
 use crate::ids::{Boot, NodeBoot, NodeName};
 

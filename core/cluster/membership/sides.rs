@@ -95,7 +95,7 @@ pub enum Verdict {
     /// The node has been without a lease for long. Another node has to act.
     Stranded,
     /// The node bootstraps a cluster for its side.
-    FoundCluster,
+    Bootstrap,
 }
 
 /// Number of checks after which a node without a lease counts as stranded: two seconds.
@@ -135,7 +135,7 @@ impl SideMonitor {
             return Verdict::Stranded;
         }
         let first = sides.all(|(name, _)| me < name);
-        if first || self.checks >= FIRST_WITHIN_CHECKS { Verdict::FoundCluster } else { Verdict::Stranded }
+        if first || self.checks >= FIRST_WITHIN_CHECKS { Verdict::Bootstrap } else { Verdict::Stranded }
     }
 
     /// The node left its side for another, and restarts the count.

@@ -11,7 +11,6 @@
 //! status frees its names. So safety doesn't depend on the mark, and nodes with an older version may ignore it.
 
 use super::member::{Member, Status};
-use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;
 
 /// Whether a member takes part in the cluster. The leader decides that, and each snapshot records it.
@@ -28,8 +27,7 @@ pub(crate) enum Presence {
 impl Snapshot {
     /// Returns whether a member is silent: it has no lease, but its grace period has not expired yet.
     pub fn is_silent(&self, member: &Member) -> bool {
-        // An older leader never removes a mark.
-        member.presence() == Presence::Silent && self.all_have(Feature::Grace)
+        member.presence() == Presence::Silent
     }
 
     /// Returns whether a member is silent or lost, so that replicated partitions continue without it.

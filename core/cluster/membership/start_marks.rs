@@ -8,11 +8,9 @@ pub enum Mark {
     /// The node keeps everything in memory: when its process exits, all its data is lost.
     InMemory,
     /// The node bootstraps a cluster if it finds none, because it was started without the address of another node.
-    Founds,
+    Bootstraps,
     /// The program has a replicated worker or an entity.
     Replicates,
-    /// A cluster whose first snapshot has this node begins with [`Format::Named`](crate::cluster::deploys::format::Format::Named).
-    FoundsOldFormat,
     /// The program has a kind whose own mode is `strong`.
     StrongKind,
     /// A caller node, which only sends requests: it has no data, no vote and no children.

@@ -76,15 +76,12 @@ use crate::cluster::configuration::Key;
 use crate::cluster::consensus::control::{Command, CommandOutcome, ControlState};
 use crate::cluster::consensus::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::consensus::voters::VOTERS_MAX;
-use crate::cluster::deploys::format::SwitchStage;
 use crate::cluster::deploys::kinds::{KnownKinds, UnknownKindIds};
-use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::health::PausedFailback;
 use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::placement::weights::Weights;
-use crate::compat::format_switch::FormatSwitch;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::mark;
 use crate::time::{MonotonicTime, UnixMillis};
@@ -167,11 +164,8 @@ pub struct Coordinator {
     losses: PendingLosses,
     setting_change: SettingChange,
     lease_change: LeaseChange,
-    format_switch: FormatSwitch,
     version_raise: VersionRaise,
     kinds: KindRecords,
-    /// The requirements for the next snapshot, if they have changed.
-    next_requirements: Option<Vec<Requirement>>,
     creation_requested: bool,
     rebalance_requested: bool,
     /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
@@ -213,10 +207,8 @@ impl Coordinator {
             losses: PendingLosses::default(),
             setting_change: SettingChange::default(),
             lease_change,
-            format_switch: FormatSwitch::default(),
             version_raise: VersionRaise::default(),
             kinds: KindRecords::default(),
-            next_requirements: None,
             creation_requested: false,
             rebalance_requested: false,
             planning_paused_until: MonotonicTime::ZERO,
@@ -237,14 +229,8 @@ impl Coordinator {
         self.kinds = KindRecords::new(kinds);
     }
 
-    /// Sets the stage of the format switch in which a new side of a split cluster starts, if this node bootstraps that
-    /// side.
-    pub const fn set_previous_stage(&mut self, stage: SwitchStage) {
-        self.format_switch.set_previous_stage(stage);
-    }
-
     /// Sets the lease setting that this node announces to its peers. It applies where no snapshot records a setting:
-    /// after a leader with an older version, and on a new side of a split cluster.
+    /// in the data of an older version, and on a new side of a split cluster.
     pub fn set_known_lease(&mut self, known: lease::Setting) {
         self.lease_change.set_previous(known);
         if let Some(snapshot) = &self.control.snapshot {
@@ -259,14 +245,6 @@ impl Coordinator {
             self.follow_up.repeat(now, self.config.rebalance == RebalancePolicy::Auto);
         }
         self.voters = voters;
-    }
-
-    /// Sets the requirements of the cluster's data. The node calls this again until a snapshot records them.
-    pub fn handle_requirements(&mut self, now: Now, requirements: Vec<Requirement>) -> Vec<Action> {
-        let recorded = self.control.snapshot.as_deref().map(Requirement::recorded_in);
-        let is_due = self.leadership.ready_term().is_some() && recorded.as_ref() != Some(&requirements);
-        self.next_requirements = is_due.then_some(requirements);
-        self.decide(now)
     }
 
     /// A session with a boot of a node opened.
@@ -318,10 +296,10 @@ impl Coordinator {
     }
 
     /// A probe of a node's own address has finished. `refused` is true if the connection attempt was actively rejected.
-    pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, refused: bool) -> Vec<Action> {
+    pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, rejected: bool) -> Vec<Action> {
         let seen = self.known_nodes.get_boot(id);
         let proven = seen.is_some_and(|s| !s.connected && self.config.refusal_proves_crash(&s.info));
-        if refused && proven {
+        if rejected && proven {
             self.mark_dead(id);
         }
         self.decide(now)
@@ -389,7 +367,6 @@ impl Coordinator {
         self.losses.clear();
         self.setting_change.clear();
         self.lease_change.forget_request();
-        self.format_switch.forget_request();
         self.version_raise.forget_request();
     }
 
@@ -436,7 +413,6 @@ impl Coordinator {
             self.grantor.handle_applied(&snapshot);
             self.lease_change.handle_snapshot(now.moment, &snapshot, self.grantor.setting());
             self.setting_change.handle_snapshot(&snapshot);
-            self.format_switch.handle_snapshot(now.moment, &snapshot);
             self.version_raise.handle_snapshot(&snapshot);
         }
 
@@ -481,7 +457,6 @@ impl Coordinator {
         self.losses.clear();
         self.setting_change.clear();
         self.lease_change.forget_request();
-        self.format_switch.forget_request();
         self.version_raise.forget_request();
         self.proposals.pause_until(now.moment + PLANNING_PAUSE);
         self.proposals.record_error(error.to_string());

@@ -3,7 +3,6 @@
 
 use super::snapshot::{GroupPlan, GroupSpec, Snapshot};
 use crate::cluster::consensus::voters::VOTERS_MAX;
-use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::Member;
 use crate::ids::GroupId;
 
@@ -19,12 +18,9 @@ pub(crate) fn wanted(group: GroupId, spec: &GroupSpec, holders: usize) -> u32 {
     }
 }
 
-/// Returns whether a group's replicas belong on the voters only. A node with an older version would report such a
-/// layout as unbalanced.
-pub(crate) fn follow_voters(group: GroupId, spec: &GroupSpec, members: &[Member]) -> bool {
-    group == GroupId::Names
-        && spec.replication as usize == VOTERS_MAX
-        && members.iter().all(|member| member.info.has(Feature::Grace))
+/// Returns whether a group's replicas belong on the voters only.
+pub(crate) fn follow_voters(group: GroupId, spec: &GroupSpec) -> bool {
+    group == GroupId::Names && spec.replication as usize == VOTERS_MAX
 }
 
 /// Returns the number of a group's replicas that a snapshot wants on a member.

@@ -389,18 +389,18 @@ impl Snapshot {
     /// A partition's epoch must increase by one if its primary is another node or another boot, and may
     /// increase by one if the primary is unchanged.
     pub fn validate_after(&self, previous: &Self) -> Result<(), Invalid> {
-        let refuse = |reason: String| Err(Invalid::Follows(reason));
+        let reject = |reason: String| Err(Invalid::Follows(reason));
         if (self.cluster, self.generation) != (previous.cluster, previous.generation) {
-            return refuse("another cluster or generation".into());
+            return reject("another cluster or generation".into());
         }
         if self.version != previous.version.next() {
-            return refuse(format!("version {} after {}", self.version, previous.version));
+            return reject(format!("version {} after {}", self.version, previous.version));
         }
         if self.steps != previous.steps {
             return Err(Invalid::Outdated);
         }
         if self.term < previous.term {
-            return refuse(format!("term {} after {}", self.term, previous.term));
+            return reject(format!("term {} after {}", self.term, previous.term));
         }
 
         for group in &previous.groups {
@@ -408,7 +408,7 @@ impl Snapshot {
                 new.spec.partitions == group.spec.partitions && new.spec.partitioner == group.spec.partitioner
             };
             if !self.group(group.id).is_some_and(same) {
-                return refuse(format!("the group {:?} changed its partitions", group.id));
+                return reject(format!("the group {:?} changed its partitions", group.id));
             }
         }
 
@@ -425,7 +425,7 @@ impl Snapshot {
             };
             let renewed = next_primary.is_some() && new.epoch == old.epoch.next();
             if new.epoch != wanted && !renewed {
-                return refuse(format!("{partition} has epoch {} after {}", new.epoch, old.epoch));
+                return reject(format!("{partition} has epoch {} after {}", new.epoch, old.epoch));
             }
 
             let revision = if new.epoch == old.epoch { old.revision } else { Revision::ZERO };

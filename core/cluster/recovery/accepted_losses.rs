@@ -71,7 +71,7 @@ impl AcceptedLosses {
     }
 
     /// Returns whether a log whose last entry is `last` has entries that were abandoned.
-    pub fn gave_up(&self, partition: PartitionId, last: LogPosition) -> bool {
+    pub fn has_abandoned(&self, partition: PartitionId, last: LogPosition) -> bool {
         self.0.iter().any(|loss| loss.covers(partition, last))
     }
 }

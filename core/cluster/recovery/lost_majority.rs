@@ -21,7 +21,6 @@ use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, Inherited};
 use crate::cluster::consensus::control::{BootstrapRecord, ControlState};
 use crate::cluster::consensus::lease;
-use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::membership::greeting::ClusterSummary;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::membership::sides;
@@ -244,9 +243,8 @@ impl ControlState {
         };
 
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
-        previous_snapshot.switch_stage().record_in(&mut members);
+        previous_snapshot.pass_on_records(&mut members);
         previous_snapshot.cluster_version().record_in(&mut members);
-        Requirement::record_in(&Requirement::recorded_in(previous_snapshot), &mut members);
         if let Some(lease) = lease::Setting::recorded_in(previous_snapshot) {
             lease.record_in(&mut members);
         }
@@ -266,11 +264,12 @@ impl ControlState {
             ..previous_snapshot.clone()
         };
 
-        let founded_at = self.bootstrap.as_ref().map_or(UnixMillis(0), |bootstrap| bootstrap.founded_at);
+        let bootstrapped_at =
+            self.bootstrap.as_ref().map_or(UnixMillis(0), |bootstrap| bootstrap.bootstrapped_at);
         let bootstrap = BootstrapRecord {
             id: previous_snapshot.cluster,
             name: previous_snapshot.name.clone(),
-            founded_at,
+            bootstrapped_at,
             generation,
             groups: previous_snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect(),
         };

@@ -66,8 +66,6 @@ pub enum Change {
     /// bytes that its disk kept. In that case entries that were acknowledged but not yet on disk may be missing.
     Renew(Vec<ReplicaId>),
     /// Lowers `high` towards this number of replicas, which an operator has set. The members stay.
-    ///
-    /// Older voters can't read it, so it is requested only after the switch of formats.
     Lower(u32),
 }
 

@@ -285,8 +285,8 @@ fn memory_is_bounded() {
         for retain in [false, true] {
             let message = Message { publisher: id(0, 1), number: 1, body: body("") };
             let packet = packet::message(1, 1, &topic(&format!("{at} {retain}")), retain, &message);
-            let refused = other.handle_packet(&id(0, 1), &packet).is_err();
-            assert_eq!(refused, retain && at >= RETAINED_TOPICS_MAX);
+            let rejected = other.handle_packet(&id(0, 1), &packet).is_err();
+            assert_eq!(rejected, retain && at >= RETAINED_TOPICS_MAX);
         }
     }
     assert_eq!(other.topics.len(), RETAINED_TOPICS_MAX);

@@ -247,7 +247,7 @@ impl DialSchedule {
     }
 
     /// Two nodes exchanged greetings, but do not become peers. Returns the number of consecutive failures.
-    pub fn handle_refused(&mut self, now: MonotonicTime, target: &Target) -> u32 {
+    pub fn handle_rejected(&mut self, now: MonotonicTime, target: &Target) -> u32 {
         self.record_failure(now, target, self.backoff.longest)
     }
 
@@ -396,10 +396,10 @@ mod tests {
         let mut schedule = schedule_of("b");
         schedule.handle_seed_added(at(0), "x:1");
         let target = schedule.take_due_dials(at(0))[0].target.clone();
-        let mut waits = |refused: bool| {
+        let mut waits = |rejected: bool| {
             let wait = |now: u64| {
-                if refused {
-                    schedule.handle_refused(at(now), &target)
+                if rejected {
+                    schedule.handle_rejected(at(now), &target)
                 } else {
                     schedule.handle_failed(at(now), &target)
                 };

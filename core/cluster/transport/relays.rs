@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use super::{SILENT_AFTER, SilenceDetector, silence_limit};
 use crate::SortedMap;
 use crate::backoff::Backoff;
-use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::membership::member::NodeInfo;
 use crate::ids::{NodeBoot, NodeName};
@@ -192,8 +191,8 @@ struct Sighting {
 #[derive(Debug)]
 pub struct Relays {
     me: NodeName,
-    /// The direct sessions. `None`: the peer's version has no relays.
-    direct: SortedMap<NodeName, Option<NodeBoot>>,
+    /// The direct sessions.
+    direct: SortedMap<NodeName, NodeBoot>,
     /// Nodes that this one dials, and whose names are greater.
     wanted: BTreeSet<NodeName>,
     searches: SortedMap<NodeName, Search>,
@@ -249,7 +248,7 @@ impl Relays {
 
     /// A direct session begins. Carry out the effects before it is announced.
     pub fn handle_direct_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Action> {
-        self.direct.insert(peer.name().clone(), (peer.release() >= Release::V0_1_2).then(|| peer.id.clone()));
+        self.direct.insert(peer.name().clone(), peer.id.clone());
         self.searches.remove(peer.name());
         self.end(now, peer.name(), End::Replaced)
     }
@@ -347,7 +346,7 @@ impl Relays {
 
     /// Returns the boot of `node` that this node can forward to.
     fn relay_for(&self, node: &NodeName) -> Option<&NodeBoot> {
-        self.direct.get(node)?.as_ref()
+        self.direct.get(node)
     }
 
     fn begin_search(&mut self, now: MonotonicTime, node: &NodeName, is_urgent: bool) {
@@ -362,7 +361,7 @@ impl Relays {
     }
 
     fn search(&mut self, now: MonotonicTime) -> Vec<Action> {
-        let relays: Vec<&NodeName> = self.direct.values().flatten().map(|relay| &relay.node).collect();
+        let relays: Vec<&NodeName> = self.direct.values().map(|relay| &relay.node).collect();
         let mut actions = Vec::new();
         for (node, search) in self.searches.iter_mut().filter(|(_, search)| search.next_at <= now) {
             search.next_at = now + search.wait;

@@ -72,30 +72,30 @@ pub struct KeptData {
     /// Length of the last state that was seen, in bytes.
     state_len: usize,
     /// On the primary: the values of `state`, and of the changes that have replaced them.
-    places: Option<Places>,
+    places: Option<Locations>,
     /// Paths whose values a change since `state` may have removed, as `Remove("ann")` does. `places` may be wrong about them.
     touched: BTreeSet<u64>,
 }
 
 /// The structs and variants of a state.
 #[derive(Clone, Default)]
-struct Places {
+struct Locations {
     /// Those of one place are in the order of the state.
-    values: SortedMap<PlaceKey, Vec<Arc<Value>>>,
+    values: SortedMap<LocationKey, Vec<Arc<Value>>>,
     /// Hashes of the `other` variants that stand for unknown ones.
     fallbacks: BTreeSet<u64>,
     lists: WholeLists,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct PlaceKey {
+struct LocationKey {
     /// Sum of the hashes of the keys that lead to a value.
     path: u64,
     signature: u64,
 }
 
 /// A value of a change, with the place of the value that it replaces.
-type Replacement = (PlaceKey, Arc<Value>);
+type Replacement = (LocationKey, Arc<Value>);
 
 impl KeptData {
     /// Begins with a stored state of this length. `unknown` is the state, if it has unknown data.
@@ -134,7 +134,7 @@ impl KeptData {
 
     /// Sets the notes of the present state. The latest source of each value counts.
     fn annotate(&self, state: &Arc<Value>, types: Rewrites) -> Result<Option<Error>, Error> {
-        let mut places = Places::default();
+        let mut places = Locations::default();
         let mut carrier = Carrier::default();
         if !self.changes.is_empty() {
             places.add(state, 0, false);
@@ -188,7 +188,7 @@ impl KeptData {
 
         if is_outdated {
             self.merge(state()?, types);
-            let mut places = Places::default();
+            let mut places = Locations::default();
             if let Some(known) = self.stored_with_notes(types)? {
                 places.add(&known, 0, false);
             }
@@ -231,11 +231,11 @@ impl KeptData {
     }
 }
 
-impl Places {
+impl Locations {
     /// Adds a value of the state, and all values within it.
     fn add(&mut self, value: &Arc<Value>, path: u64, is_in_list: bool) {
         if let Some(signature) = signature(value, is_in_list) {
-            self.values.entry(PlaceKey { path, signature }).or_default().push(Arc::clone(value));
+            self.values.entry(LocationKey { path, signature }).or_default().push(Arc::clone(value));
         }
         if value.form == Form::Seq && !is_in_list {
             self.add_list(value, path);
@@ -264,7 +264,7 @@ impl Places {
             keys.paths_of(value).into_iter().flat_map(|path| [(path, false), (path, true)])
         {
             let found = signature(value, is_in_list)
-                .and_then(|signature| self.values.get_mut(&PlaceKey { path, signature }));
+                .and_then(|signature| self.values.get_mut(&LocationKey { path, signature }));
             let Some(found) = found else { continue };
 
             let target = match &found[..] {
@@ -292,7 +292,7 @@ impl Places {
         let place = signature(value, false).and_then(|signature| {
             keys.paths_of(value)
                 .into_iter()
-                .map(|path| PlaceKey { path, signature })
+                .map(|path| LocationKey { path, signature })
                 .find(|it| self.values.contains_key(it))
         });
         match place {
@@ -304,7 +304,7 @@ impl Places {
     }
 
     /// Returns whether a value at this place has unknown data.
-    fn holds_kept(&self, key: PlaceKey) -> bool {
+    fn holds_kept(&self, key: LocationKey) -> bool {
         self.values[&key].iter().any(|value| value.holds_kept())
     }
 }

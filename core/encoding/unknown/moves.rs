@@ -19,7 +19,7 @@ use crate::encoding::tree::Value;
 
 /// A separately stored value that a handler has read or written.
 #[derive(Clone, Copy, Debug)]
-pub struct Place<'a> {
+pub struct SeparateValue<'a> {
     /// The part of the entity that holds it.
     pub container: Container,
     /// Its type.
@@ -29,7 +29,7 @@ pub struct Place<'a> {
     /// False if the handler has not seen that value, which therefore can't have moved.
     pub was_read: bool,
     /// The handler's effect.
-    pub outcome: PlaceOutcome<'a>,
+    pub outcome: SeparateOutcome<'a>,
 }
 
 /// The state, or a collection with its id.
@@ -43,9 +43,9 @@ pub enum Container {
     Map([u8; 16]),
 }
 
-/// The effect of a handler on a [`Place`].
+/// The effect of a handler on a [`SeparateValue`].
 #[derive(Clone, Copy, Debug)]
-pub enum PlaceOutcome<'a> {
+pub enum SeparateOutcome<'a> {
     /// The value stays as it is stored.
     Unchanged,
     /// The value was removed.
@@ -66,7 +66,7 @@ pub(super) struct Trees {
 ///
 /// # Errors
 /// The change is ambiguous, or a value doesn't have its type.
-pub fn keep_unknown_in(places: &[Place<'_>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
+pub fn keep_unknown_in(places: &[SeparateValue<'_>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
     let all: Vec<_> =
         places.iter().enumerate().map(|(at, it)| Trees::of(at, it)).collect::<Result<_, _>>()?;
     if !all.iter().flat_map(|trees| &trees.known).any(|known| known.holds_kept()) {
@@ -80,8 +80,8 @@ pub fn keep_unknown_in(places: &[Place<'_>]) -> Result<Vec<Option<Vec<u8>>>, Err
     if !origins.are_certain() {
         return Err(unclear());
     }
-    let encode = |(place, trees): (&Place<'_>, &Trees)| match (place.outcome, &trees.changed) {
-        (PlaceOutcome::Written(bytes), Some(tree)) if tree.seal() => {
+    let encode = |(place, trees): (&SeparateValue<'_>, &Trees)| match (place.outcome, &trees.changed) {
+        (SeparateOutcome::Written(bytes), Some(tree)) if tree.seal() => {
             encode_checked(tree, bytes.to_vec(), place.rewrite).map(Some)
         }
         _ => Ok(None),
@@ -90,7 +90,7 @@ pub fn keep_unknown_in(places: &[Place<'_>]) -> Result<Vec<Option<Vec<u8>>>, Err
 }
 
 impl Trees {
-    fn of(at: usize, place: &Place<'_>) -> Result<Self, Error> {
+    fn of(at: usize, place: &SeparateValue<'_>) -> Result<Self, Error> {
         let read = |stored| {
             let known = (place.rewrite)(stored)?;
             find_unknown(stored, &known, place.rewrite)?.map_or_else(|| parse(&known), Ok)
@@ -98,9 +98,11 @@ impl Trees {
         let known = place.stored.map(read).transpose()?;
         let mut changed = None;
         match place.outcome {
-            PlaceOutcome::Unchanged => known.iter().for_each(|known| known.walk(&mut |it| it.set_carried())),
-            PlaceOutcome::Removed => {}
-            PlaceOutcome::Written(bytes) => changed = Some(parse(bytes)?),
+            SeparateOutcome::Unchanged => {
+                known.iter().for_each(|known| known.walk(&mut |it| it.set_carried()));
+            }
+            SeparateOutcome::Removed => {}
+            SeparateOutcome::Written(bytes) => changed = Some(parse(bytes)?),
         }
         Ok(Self { site: Site { at, container: place.container }, known, changed })
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::lists::{CANDIDATES_MAX, count_equal_parts, id, label, parts};
-use super::moves::{Container, Place, PlaceOutcome, Trees};
+use super::moves::{Container, SeparateOutcome, SeparateValue, Trees};
 use crate::SortedMap;
 use crate::encoding::tree::{Form, Value, mix};
 
@@ -69,7 +69,7 @@ struct Twins {
 }
 
 impl Origins {
-    pub(super) fn of(places: &[Place<'_>], all: &[Trees]) -> Self {
+    pub(super) fn of(places: &[SeparateValue<'_>], all: &[Trees]) -> Self {
         let mut origins = Self::default();
         for (place, trees) in places.iter().zip(all) {
             let mut hashes = BTreeSet::new();
@@ -96,9 +96,9 @@ impl Origins {
                 }
 
                 let fate = match place.outcome {
-                    PlaceOutcome::Removed => Fate::Removed,
-                    PlaceOutcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
-                    PlaceOutcome::Written(_) | PlaceOutcome::Unchanged => Fate::Stays,
+                    SeparateOutcome::Removed => Fate::Removed,
+                    SeparateOutcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
+                    SeparateOutcome::Written(_) | SeparateOutcome::Unchanged => Fate::Stays,
                 };
                 let origin = Origin { value: Arc::clone(value), site: trees.site, fate };
                 if let Some(identity) = identity(value) {

@@ -61,7 +61,7 @@ where
 #[test]
 fn unknown_variants_survive_at_any_depth() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    struct Places<T: Ord + std::hash::Hash> {
+    struct Locations<T: Ord + std::hash::Hash> {
         counter: u32,
         field: T,
         option: Option<Option<T>>,
@@ -73,7 +73,7 @@ fn unknown_variants_survive_at_any_depth() {
         hashed: HashSet<T>,
     }
     let all = || [Status::Paid, refunded(1), Status::Disputed, refunded(2), Status::Open];
-    let stored = Places {
+    let stored = Locations {
         counter: 1,
         field: refunded(250),
         option: Some(Some(Status::Disputed)),
@@ -84,16 +84,16 @@ fn unknown_variants_survive_at_any_depth() {
         sorted: all().into(),
         hashed: all().into(),
     };
-    let changed = changed_by(&stored, |old: &mut Places<OldStatus>| old.counter += 1);
-    assert_eq!(changed.unwrap(), Places { counter: 2, ..stored.clone() });
+    let changed = changed_by(&stored, |old: &mut Locations<OldStatus>| old.counter += 1);
+    assert_eq!(changed.unwrap(), Locations { counter: 2, ..stored.clone() });
 
-    let changed = changed_by(&stored, |old: &mut Places<OldStatus>| {
+    let changed = changed_by(&stored, |old: &mut Locations<OldStatus>| {
         old.field = OldStatus::Paid;
         old.list[0].remove(0);
         old.values.remove(&1);
         old.sorted.clear();
     });
-    let mut expected = Places { field: Status::Paid, sorted: BTreeSet::new(), ..stored };
+    let mut expected = Locations { field: Status::Paid, sorted: BTreeSet::new(), ..stored };
     expected.list[0].remove(0);
     expected.values.remove(&1);
     assert_eq!(changed.unwrap(), expected, "what the old version changes, counts");

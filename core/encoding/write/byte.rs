@@ -10,7 +10,7 @@ pub(super) struct Byte;
 type Never = Impossible<u8, Error>;
 type Name = &'static str;
 
-macro_rules! refuse {
+macro_rules! reject {
     ($($name:ident $(<$value:ident>)? ($($argument:ty),*) -> $result:ty;)*) => {
         $(fn $name $(<$value: Serialize + ?Sized>)? (self, $(_: $argument),*) -> Result<$result, Error> {
             Err(Error)
@@ -34,7 +34,7 @@ impl Serializer for Byte {
         Ok(value)
     }
 
-    refuse! {
+    reject! {
         serialize_bool(bool) -> u8;
         serialize_i8(i8) -> u8;
         serialize_i16(i16) -> u8;

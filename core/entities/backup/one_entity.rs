@@ -122,7 +122,8 @@ pub struct Found {
     /// The entity to which it was first sent. Empty for an effect and its result.
     pub receiver: String,
     /// The encoded message, without its trace and error texts, and without its parameters if they are long.
-    pub letter: Bytes,
+    #[serde(rename = "letter")]
+    pub sent_message: Bytes,
 }
 
 /// What becomes of a message or an effect.
@@ -187,7 +188,7 @@ impl Found {
             id: if is_effect { effects::id_of(to) } else { message.id },
             sender: sender.to_owned(),
             receiver: receiver.to_owned(),
-            letter: DurableMessage { trace: "", cause: "", rejection, body, ..*message }.encode(),
+            sent_message: DurableMessage { trace: "", cause: "", rejection, body, ..*message }.encode(),
         })
     }
 

@@ -58,7 +58,7 @@ pub struct Effect {
     /// Its attempts.
     pub progress: EffectProgress,
     /// Time since which this program can't run it.
-    pub refused_since: Option<UnixMillis>,
+    pub rejected_since: Option<UnixMillis>,
     /// True if it was cancelled together with the deletion of its entity.
     pub drops_result: bool,
     /// See [`Cursor::is_rebuild`].
@@ -88,7 +88,7 @@ enum State {
 
 impl Effect {
     /// Its message, without the progress.
-    pub fn letter(&self) -> DurableMessage<'_> {
+    pub fn sent_message(&self) -> DurableMessage<'_> {
         DurableMessage {
             cause: "",
             ..DurableMessage::decode(&self.bytes).expect("the ledger holds only readable letters")
@@ -102,7 +102,7 @@ impl Effect {
 
     /// True if an attempt has failed, or this program can't run it.
     pub const fn is_failing(&self) -> bool {
-        self.progress.failing_since.is_some() || self.refused_since.is_some()
+        self.progress.failing_since.is_some() || self.rejected_since.is_some()
     }
 
     /// True if no further attempt may begin.
@@ -157,7 +157,7 @@ impl Ledger {
             number,
             kind,
             progress,
-            refused_since: None,
+            rejected_since: None,
             drops_result: false,
             is_rebuild,
             is_inherited,
@@ -178,7 +178,7 @@ impl Ledger {
         let mut count = 0;
         for number in self.numbers_of(cancellation.entity) {
             let Some(effect) = self.effects.get_mut(&number) else { continue };
-            if effect.drops_result || !cancellation.covers(&effect.letter()) {
+            if effect.drops_result || !cancellation.covers(&effect.sent_message()) {
                 continue;
             }
 
@@ -214,7 +214,7 @@ impl Ledger {
         let mut claimed = Vec::new();
         for number in self.numbers_of(cancellation.entity) {
             if let Some(effect) = self.effects.get_mut(&number)
-                && cancellation.covers(&effect.letter())
+                && cancellation.covers(&effect.sent_message())
             {
                 effect.claim = Arc::downgrade(claim);
                 claimed.push(effect.clone());
@@ -229,7 +229,7 @@ impl Ledger {
         let Some(message) = DurableMessage::decode(bytes) else { return };
 
         // Only a projection changes its body and its time.
-        let len = effect.len + message.body.len() - effect.letter().body.len();
+        let len = effect.len + message.body.len() - effect.sent_message().body.len();
         self.kinds[effect.kind].turns.resize(&effect.entity, effect.len, len);
         effect.len = len;
         effect.since = message.since;
@@ -279,19 +279,19 @@ impl Ledger {
     /// The application's code has finished an attempt.
     pub fn handle_attempt(&mut self, number: Number, has_failed: bool) {
         let Some(effect) = self.effects.get_mut(&number) else { return };
-        effect.refused_since = None;
+        effect.rejected_since = None;
         effect.is_full &= has_failed;
         self.kinds[effect.kind].turns.set_failing(&effect.entity, has_failed);
     }
 
     /// This program can't run an effect. Returns the time since which that is so.
-    pub fn handle_refused(&mut self, now: UnixMillis, number: Number) -> UnixMillis {
-        self.effects.get_mut(&number).map_or(now, |effect| *effect.refused_since.get_or_insert(now))
+    pub fn handle_rejected(&mut self, now: UnixMillis, number: Number) -> UnixMillis {
+        self.effects.get_mut(&number).map_or(now, |effect| *effect.rejected_since.get_or_insert(now))
     }
 
     /// Lets an effect wait until this time. A cancelled one waits only for a deploy.
     pub fn pause(&mut self, number: Number, until: UnixMillis) {
-        let can_end = self.get(number).is_some_and(|it| it.is_cancelled() && it.refused_since.is_none());
+        let can_end = self.get(number).is_some_and(|it| it.is_cancelled() && it.rejected_since.is_none());
         self.set_state(number, if can_end { State::Ready } else { State::Paused(until) });
     }
 
@@ -410,7 +410,8 @@ impl Ledger {
     /// Finds the effect of an attempt, unless that attempt has finished or was replaced (O20).
     pub fn running(&self, id: AttemptId) -> Option<&Effect> {
         let effect = self.get(id.number)?;
-        let is_same = effect.progress.attempts == id.attempt && id_of(effect.letter().to) == Some(id.effect);
+        let is_same =
+            effect.progress.attempts == id.attempt && id_of(effect.sent_message().to) == Some(id.effect);
         (is_same && effect.is_running()).then_some(effect)
     }
 

@@ -142,7 +142,7 @@ impl Findings {
     }
 
     /// The human-readable reason why lookups are rejected.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn rejection(&self) -> Option<String> {
         let Self { unready, indexed, entities, .. } = self;
         match (self.failed.first(), &self.obstacle) {
             _ if *unready == 0 => None,

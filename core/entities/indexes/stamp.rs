@@ -4,9 +4,6 @@
 //!  no index has changed its meaning:  epoch
 //!  otherwise:                         0, epoch, then index and meaning for each
 //! ```
-//!
-//! A node without `Feature::IndexSamples` reads only the first number. It takes no sample, so the 0 makes it rebuild all
-//! indexes.
 
 use std::collections::BTreeMap;
 

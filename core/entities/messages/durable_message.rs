@@ -13,9 +13,9 @@
 use bytes::{Buf, Bytes};
 
 use crate::UnixMillis;
-use crate::compat::failure;
 use crate::entities::split_id;
 use crate::partitions::failure::Failure;
+use crate::partitions::failure::stored;
 use crate::partitions::request::MessageId;
 use crate::trace_context::TraceContext;
 
@@ -102,17 +102,17 @@ impl<'a> DurableMessage<'a> {
         has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest, id })
     }
 
-    /// The id of an encoded message, as its row has it.
-    pub fn id_in(bytes: &[u8]) -> Option<&[u8; ID_LEN]> {
-        bytes.strip_prefix(&[FORMAT_WITH_ID])?.last_chunk()
-    }
-
-    /// Returns an encoded message in the format 1.
+    /// Returns an encoded message without its id.
     pub fn without_id(bytes: Bytes) -> Bytes {
         match Self::id_in(&bytes) {
             Some(_) => [&[FORMAT], &bytes[1..bytes.len() - ID_LEN]].concat().into(),
             None => bytes,
         }
+    }
+
+    /// The id of an encoded message, as its row has it.
+    pub fn id_in(bytes: &[u8]) -> Option<&[u8; ID_LEN]> {
+        bytes.strip_prefix(&[FORMAT_WITH_ID])?.last_chunk()
     }
 
     /// Gives a message of the format 1 the id from its row.
@@ -148,12 +148,12 @@ impl<'a> DurableMessage<'a> {
 
     /// Reads [`Self::rejection`].
     pub fn read_rejection(&self) -> Box<Failure> {
-        failure::read(self.rejection)
+        stored::read(self.rejection)
     }
 
     /// Reads the [`Self::cause`] of a dead letter or a failing message.
     pub fn read_cause(&self) -> Box<Failure> {
-        failure::read(self.cause)
+        stored::read(self.cause)
     }
 
     /// The message that returns this one to its sender. `None` if it has no sender, or was already returned once.

@@ -33,7 +33,7 @@ pub struct Inboxes {
 struct Inbox {
     id: Arc<str>,
     /// The first of these messages waits behind no failing message.
-    letters: VecDeque<(Number, Bytes)>,
+    sent_messages: VecDeque<(Number, Bytes)>,
     failing: BTreeMap<Sender, Failing>,
     count: usize,
     len: usize,
@@ -52,7 +52,7 @@ enum Sender {
 
 #[derive(Debug)]
 struct Failing {
-    letter: (Number, Bytes),
+    sent_message: (Number, Bytes),
     failure: Failure,
     /// `None` if the message is back in its inbox's queue.
     paused_until: Option<MonotonicTime>,
@@ -82,14 +82,14 @@ impl Inboxes {
         }
 
         let Some(inbox) = self.by_id.get_mut(to) else { return };
-        inbox.letters.push_back((number, message.clone()));
+        inbox.sent_messages.push_back((number, message.clone()));
         inbox.count += 1;
         inbox.len += message.len();
         self.len += message.len();
         self.count += 1;
         record_fill(&mut self.full, to, Fill::of(inbox.count, inbox.len));
 
-        if inbox.letters.len() == 1 {
+        if inbox.sent_messages.len() == 1 {
             inbox.step_aside();
             self.defer(to);
         }
@@ -101,13 +101,16 @@ impl Inboxes {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         let Some(message) = inbox.take(number) else { return };
         if !inbox.failing.is_empty()
-            && inbox.failing.get(&Sender::of(&message)).is_some_and(|failing| failing.letter.0 == number)
+            && inbox
+                .failing
+                .get(&Sender::of(&message))
+                .is_some_and(|failing| failing.sent_message.0 == number)
             && let Some((sender, failing)) = inbox.failing.remove_entry(&Sender::of(&message))
         {
             if let Some(until) = failing.paused_until {
                 self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender)));
             }
-            failing.behind.into_iter().rev().for_each(|later| inbox.letters.push_front(later));
+            failing.behind.into_iter().rev().for_each(|later| inbox.sent_messages.push_front(later));
         }
         inbox.step_aside();
 
@@ -157,7 +160,7 @@ impl Inboxes {
         let message = inbox.take(number)?;
         let sender = Sender::of(&message);
         let failure = Failure { since: now, count: 0, why: String::new(), lacks_capacity };
-        let first = Failing { letter: message, failure, paused_until: None, behind: Vec::new() };
+        let first = Failing { sent_message: message, failure, paused_until: None, behind: Vec::new() };
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
         // Time in which the message waited for free capacity doesn't count against it.
@@ -192,7 +195,7 @@ impl Inboxes {
             let Some(inbox) = self.by_id.get_mut(&id) else { continue };
             if let Some(failing) = sender.and_then(|sender| inbox.failing.get_mut(&sender)) {
                 failing.paused_until = None;
-                inbox.letters.push_back(failing.letter.clone());
+                inbox.sent_messages.push_back(failing.sent_message.clone());
             } else {
                 inbox.is_paused = false;
             }
@@ -204,11 +207,11 @@ impl Inboxes {
     pub fn resume(&mut self, id: &str, only: Option<Number>) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         for (sender, failing) in &mut inbox.failing {
-            if only.is_none_or(|number| number == failing.letter.0)
+            if only.is_none_or(|number| number == failing.sent_message.0)
                 && let Some(until) = failing.paused_until.take()
             {
                 self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender.clone())));
-                inbox.letters.push_back(failing.letter.clone());
+                inbox.sent_messages.push_back(failing.sent_message.clone());
             }
         }
         self.defer(id);
@@ -217,7 +220,7 @@ impl Inboxes {
     /// The message that an entity takes next, unless it pauses.
     #[inline]
     pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
-        self.by_id.get(id).filter(|inbox| !inbox.is_paused)?.letters.front()
+        self.by_id.get(id).filter(|inbox| !inbox.is_paused)?.sent_messages.front()
     }
 
     /// Number of an entity's messages.
@@ -227,7 +230,7 @@ impl Inboxes {
 
     /// The messages that have failed.
     pub fn failing(&self) -> impl Iterator<Item = (&(Number, Bytes), &Failure)> {
-        self.by_id.values().flat_map(|inbox| inbox.failing.values()).map(|it| (&it.letter, &it.failure))
+        self.by_id.values().flat_map(|inbox| inbox.failing.values()).map(|it| (&it.sent_message, &it.failure))
     }
 
     /// True if [`Self::take_ready`] returns an entity.
@@ -252,7 +255,7 @@ impl Inboxes {
 
     /// Time since which a first or failing message has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
-        let first = self.by_id.values().filter_map(|inbox| inbox.letters.front());
+        let first = self.by_id.values().filter_map(|inbox| inbox.sent_messages.front());
         let failing = self.failing().map(|(message, _)| message);
         first.chain(failing).filter_map(|(_, bytes)| Some(DurableMessage::decode(bytes)?.since)).min()
     }
@@ -261,8 +264,8 @@ impl Inboxes {
 impl Inbox {
     /// Takes a message out of the queue, where it is usually the first, or finds it among the paused messages.
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
-        match self.letters.iter().position(|(other, _)| *other == number) {
-            Some(at) => self.letters.remove(at),
+        match self.sent_messages.iter().position(|(other, _)| *other == number) {
+            Some(at) => self.sent_messages.remove(at),
             None => self.failing.values_mut().find_map(|failing| failing.take(number)),
         }
     }
@@ -270,11 +273,11 @@ impl Inbox {
     /// Moves the messages at the front of the queue behind the failing message of their sender, if it has one.
     fn step_aside(&mut self) {
         while !self.failing.is_empty()
-            && let Some(first) = self.letters.front()
+            && let Some(first) = self.sent_messages.front()
             && let Some(failing) = self.failing.get_mut(&Sender::of(first))
-            && failing.letter.0 != first.0
+            && failing.sent_message.0 != first.0
         {
-            failing.behind.extend(self.letters.pop_front());
+            failing.behind.extend(self.sent_messages.pop_front());
         }
     }
 }
@@ -282,8 +285,8 @@ impl Inbox {
 impl Failing {
     /// Returns the failing message if it has this number, or takes out one that waits behind it.
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
-        if self.letter.0 == number {
-            return Some(self.letter.clone());
+        if self.sent_message.0 == number {
+            return Some(self.sent_message.clone());
         }
         let at = self.behind.iter().position(|(other, _)| *other == number)?;
         Some(self.behind.remove(at))

@@ -40,7 +40,7 @@ pub struct Outbox {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Lane {
-    letters: VecDeque<(Number, Bytes)>,
+    sent_messages: VecDeque<(Number, Bytes)>,
     /// Their length in bytes.
     len: usize,
     /// Number of messages in the batch in flight.
@@ -58,7 +58,7 @@ impl Outbox {
     pub fn push(&mut self, target: u32, number: Number, message: Bytes) {
         let lane = self.lanes.entry(target).or_default();
         lane.len += message.len();
-        lane.letters.push_back((number, message));
+        lane.sent_messages.push_back((number, message));
         if lane.sent.is_none() {
             self.idle.insert(target);
         }
@@ -81,7 +81,7 @@ impl Outbox {
             }
 
             let mut len = 0;
-            let messages = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, message)| {
+            let messages = lane.sent_messages.iter().take(BATCH_COUNT_MAX).take_while(|(number, message)| {
                 // A message that left before a write quorum has it could survive a failover that loses the change which
                 // sent it (O2).
                 let fits = number < replicated && len < BATCH_LEN;
@@ -111,7 +111,7 @@ impl Outbox {
         let sent = lane.sent.take().unwrap_or(0);
         let mut confirmed = Vec::new();
         if let Some(Receipt { full }) = receipt {
-            for (number, message) in lane.letters.drain(..sent) {
+            for (number, message) in lane.sent_messages.drain(..sent) {
                 lane.len -= message.len();
                 confirmed.push((MessageLocation::Outbox(target), number));
             }
@@ -124,7 +124,7 @@ impl Outbox {
         }
 
         // A lane without messages stays while receivers are full, because `fill` would forget them otherwise.
-        if lane.letters.is_empty() && lane.full.is_empty() {
+        if lane.sent_messages.is_empty() && lane.full.is_empty() {
             self.lanes.remove(&target);
         } else {
             self.idle.insert(target);
@@ -141,31 +141,35 @@ impl Outbox {
     /// How full the path to an entity is: the lane to its partition, and its inbox as of the last receipt.
     pub fn fill(&self, target: u32, id: &str) -> Fill {
         let fill = |lane: &Lane| {
-            Fill::of(lane.letters.len(), lane.len).max(lane.full.get(id).copied().unwrap_or_default())
+            Fill::of(lane.sent_messages.len(), lane.len).max(lane.full.get(id).copied().unwrap_or_default())
         };
         self.lanes.get(&target).map(fill).unwrap_or_default()
     }
 
     /// Number of messages, and their length in bytes.
     pub fn size(&self) -> (usize, usize) {
-        self.lanes.values().fold((0, 0), |(count, len), lane| (count + lane.letters.len(), len + lane.len))
+        self.lanes
+            .values()
+            .fold((0, 0), |(count, len), lane| (count + lane.sent_messages.len(), len + lane.len))
     }
 
     /// Number of the messages for one partition that this mark covers.
     pub fn count_up_to(&self, target: u32, mark: Number) -> usize {
-        self.lanes.get(&target).map_or(0, |lane| lane.letters.partition_point(|(number, _)| *number <= mark))
+        self.lanes
+            .get(&target)
+            .map_or(0, |lane| lane.sent_messages.partition_point(|(number, _)| *number <= mark))
     }
 
     /// Number of lanes that reject messages.
     pub fn full_count(&self) -> usize {
-        self.lanes.values().filter(|lane| Fill::of(lane.letters.len(), lane.len) > Fill::Open).count()
+        self.lanes.values().filter(|lane| Fill::of(lane.sent_messages.len(), lane.len) > Fill::Open).count()
     }
 
     /// Time since which the first message of a lane has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
         self.lanes
             .values()
-            .filter_map(|lane| Some(DurableMessage::decode(&lane.letters.front()?.1)?.since))
+            .filter_map(|lane| Some(DurableMessage::decode(&lane.sent_messages.front()?.1)?.since))
             .min()
     }
 }

@@ -12,7 +12,7 @@ use crate::UnixMillis;
 use crate::ids::{ConfigVersion, Generation};
 use crate::partitions::request::MessageId;
 
-/// A [`Batch`]. If all members have [`Feature::Repairs`](crate::cluster::feature::Feature), the number of earlier
+/// A [`Batch`]. The number of earlier
 /// messages between the two partitions (`u64`) follows it. The reply is a [`Receipt`].
 pub const DELIVER: MessageId = MessageId(0x656e_7469_7479_0010);
 /// A [`Posted`] message. The reply is empty.
@@ -25,7 +25,7 @@ pub const LIST: MessageId = MessageId(0x656e_7469_7479_0013);
 /// A [`Number`] and an [`MessageCommand`]. The reply is empty.
 pub const ORDER: MessageId = MessageId(0x656e_7469_7479_0014);
 /// The id of a consistent snapshot (`u64`) and a [`MessageSnapshotStep`].
-pub const CUT: MessageId = MessageId(0x656e_7469_7479_0015);
+pub const CONSISTENT_SNAPSHOT: MessageId = MessageId(0x656e_7469_7479_0015);
 /// Empty. Drops all messages during a restore. The reply is empty.
 pub const DROP_ALL: MessageId = MessageId(0x656e_7469_7479_0016);
 /// Empty. The reply is [`Received`](super::Received).
@@ -48,7 +48,8 @@ pub struct Batch {
     /// outbox.
     pub stamp: u128,
     /// The messages with their numbers in the sender's outbox, in order.
-    pub letters: Vec<(Number, Bytes)>,
+    #[serde(rename = "letters")]
+    pub sent_messages: Vec<(Number, Bytes)>,
 }
 
 impl Batch {
@@ -56,8 +57,8 @@ impl Batch {
     /// batch.
     pub fn new_for(&self, marks: &Marks) -> Option<&[(Number, Bytes)]> {
         let mark = marks.accepted.get(&self.source);
-        let known = self.letters.partition_point(|(number, _)| Some(number) <= mark);
-        (self.stamp >= marks.restored).then(|| &self.letters[known..])
+        let known = self.sent_messages.partition_point(|(number, _)| Some(number) <= mark);
+        (self.stamp >= marks.restored).then(|| &self.sent_messages[known..])
     }
 }
 
@@ -161,7 +162,8 @@ pub struct Listed {
     /// Its number.
     pub number: Number,
     /// The message. Its `cause` is the last error.
-    pub letter: Bytes,
+    #[serde(rename = "letter")]
+    pub sent_message: Bytes,
 }
 
 /// An operator's command for one message.

@@ -9,7 +9,7 @@ use crate::partitions::request::MessageId;
 use crate::table::collections::decode_items;
 use crate::{MonotonicTime, UnixMillis};
 
-const fn letter<'a>(to: &'a str, body: &'a [u8]) -> DurableMessage<'a> {
+const fn sent_message<'a>(to: &'a str, body: &'a [u8]) -> DurableMessage<'a> {
     let message = MessageId(7);
     let since = UnixMillis(5);
     DurableMessage {
@@ -32,10 +32,10 @@ const fn at(millis: u64) -> MonotonicTime {
 
 #[test]
 fn a_message_returns_once_and_only_to_an_entity() {
-    let back = letter("b/2", b"x").returned(UnixMillis(9), "").unwrap();
+    let back = sent_message("b/2", b"x").returned(UnixMillis(9), "").unwrap();
     assert_eq!((back.to, back.from, back.is_returned()), ("a/1", "b/2", true));
     assert_eq!(back.returned(UnixMillis(9), "no"), None);
-    assert_eq!(DurableMessage { from: "", ..letter("b/2", b"") }.returned(UnixMillis(9), "no"), None);
+    assert_eq!(DurableMessage { from: "", ..sent_message("b/2", b"") }.returned(UnixMillis(9), "no"), None);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn pauses_grow_and_end_with_their_message() {
     let mut inboxes = Inboxes::default();
     let mut now = at(0);
     let mut pauses = Vec::new();
-    (1..=2).for_each(|number| inboxes.push(Number(number), &letter("b/2", b"").encode()));
+    (1..=2).for_each(|number| inboxes.push(Number(number), &sent_message("b/2", b"").encode()));
     for _ in 0..12 {
         assert_eq!(inboxes.take_ready().as_deref(), Some("b/2"));
         inboxes.handle_failed(now, "b/2", Number(1), "no".into(), false, |_| None);
@@ -122,7 +122,7 @@ fn pauses_grow_and_end_with_their_message() {
 #[test]
 fn an_inbox_is_full_by_its_bytes_and_opens_again() {
     let mut inboxes = Inboxes::default();
-    let large = letter("b/2", &vec![0; MESSAGE_LEN_MAX]).encode();
+    let large = sent_message("b/2", &vec![0; MESSAGE_LEN_MAX]).encode();
     let fills = (0..32).map(|number| {
         inboxes.push(Number(number), &large);
         inboxes.full().get("b/2").copied()
@@ -144,7 +144,7 @@ proptest! {
             match (step, inboxes.next_of("b/2").map(|(number, _)| *number)) {
                 (0..3, _) => {
                     let from = ["", "a/1", "a/2"][step];
-                    inboxes.push(Number(nth), &DurableMessage { from, ..letter("b/2", b"") }.encode());
+                    inboxes.push(Number(nth), &DurableMessage { from, ..sent_message("b/2", b"") }.encode());
                     sent[step].push(Number(nth));
                 }
                 (3, _) => {
@@ -167,9 +167,9 @@ proptest! {
     #[test]
     fn a_message_reads_back_and_no_part_of_one_panics(key in ".{1,20}", reason in ".{0,20}", body: Vec<u8>, cut: usize) {
         let to = format!("b/{key}");
-        let letter = DurableMessage { rejection: &reason, cause: &reason, ..letter(&to, &body) };
-        let bytes = letter.encode();
-        prop_assert_eq!(DurableMessage::decode(&bytes), Some(letter));
+        let sent_message = DurableMessage { rejection: &reason, cause: &reason, ..sent_message(&to, &body) };
+        let bytes = sent_message.encode();
+        prop_assert_eq!(DurableMessage::decode(&bytes), Some(sent_message));
         let end = cut % bytes.len();
         prop_assert_eq!(DurableMessage::decode(&bytes[..end]).is_some(), end >= bytes.len() - body.len());
     }

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::recovery::lost_majority::Lineage;
-pub use crate::compat::names::RESTORE_MARK_PREFIX as MARK_PREFIX;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::names::children::saved::{self, Saved};
 use crate::names::children::tree::{self, Phase};
@@ -24,6 +23,10 @@ use crate::names::children::{ending, records};
 use crate::names::registry::directory::{Change, restarts_without_node};
 use crate::names::{ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Specification};
 use crate::reserved::MetaKey;
+
+/// Prefix of the key that marks an unfinished restore. It starts like the key of the era, so that lists and backups leave
+/// it out.
+pub const MARK_PREFIX: &str = MetaKey::Restoring.name();
 
 /// Maximum number of children and keys in one part.
 const PART_ITEMS_MAX: usize = 256;

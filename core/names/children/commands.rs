@@ -38,7 +38,7 @@ use self::history::History;
 pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
 use self::permanently_failed_children::PermanentlyFailedChildren;
 pub(crate) use self::reports::FAILURE_LEN_MAX;
-pub use self::restarts::ChildTrouble;
+pub use self::restarts::ChildProblem;
 use self::shard_placement::SetState;
 use crate::SortedMap;
 use crate::backoff::Backoff;
@@ -105,8 +105,6 @@ pub struct MemberFacts {
     pub serves: bool,
     /// True if the node may receive more of them.
     pub accepts_children: bool,
-    /// True if the node moves its children itself when it leaves. Older versions don't.
-    pub moves_children: bool,
     /// Its kinds of children that no rebalance moves.
     pub unbalanced_kinds: Vec<Kind>,
 }
@@ -171,9 +169,9 @@ pub struct StartCommands {
     targets: SortedMap<Name, NodeBoot>,
     /// Pauses of the kinds, as their nodes have reported them.
     policies: SortedMap<Kind, Supervision>,
-    given_up: PermanentlyFailedChildren,
+    permanently_failed: PermanentlyFailedChildren,
     sets: SortedMap<Name, SetState>,
-    changed_troubles: BTreeSet<Name>,
+    changed_problems: BTreeSet<Name>,
     audits: SortedMap<NodeBoot, Audit>,
     /// Nodes whose removal is being logged.
     removing: BTreeSet<NodeBoot>,
@@ -194,7 +192,7 @@ impl StartCommands {
         placements: PlacementRegistry,
         directory: &Directory,
     ) -> Self {
-        let given_up = PermanentlyFailedChildren::of(directory);
+        let permanently_failed = PermanentlyFailedChildren::of(directory);
         let mut commands = Self {
             directory: id,
             epoch,
@@ -209,8 +207,8 @@ impl StartCommands {
             histories: SortedMap::new(),
             targets: SortedMap::new(),
             policies: SortedMap::new(),
-            changed_troubles: given_up.names().cloned().collect(),
-            given_up,
+            changed_problems: permanently_failed.names().cloned().collect(),
+            permanently_failed,
             sets: SortedMap::new(),
             audits: SortedMap::new(),
             removing: BTreeSet::new(),
@@ -273,7 +271,7 @@ impl StartCommands {
     /// Like [`Self::handle_applied`], but the actions wait for the next [`Self::handle_tick`]. One tick after many
     /// changes sends each node one batch for all of them.
     pub fn record_applied(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) {
-        self.changed_troubles.extend(self.given_up.handle_applied(directory, change));
+        self.changed_problems.extend(self.permanently_failed.handle_applied(directory, change));
         self.note_for_sets(now, directory, change);
 
         match change {
@@ -354,7 +352,7 @@ impl StartCommands {
             Change::NodeRemoved { node } => {
                 self.removing.remove(node);
             }
-            Change::MetaRemoved { key, .. } => self.given_up.handle_removal_failed(key),
+            Change::MetaRemoved { key, .. } => self.permanently_failed.handle_removal_failed(key),
             // A record is retried together with its child's release. This state machine never logs the other two
             // changes.
             Change::MetaPut { .. } | Change::Clock { .. } | Change::Transferred { .. } => {}
@@ -382,8 +380,7 @@ impl StartCommands {
             if std::mem::take(&mut self.redistribution_due) {
                 actions.extend(self.redistribute(directory));
             }
-            actions.extend(self.evacuate_older_nodes(directory));
-            actions.extend(self.given_up.take_removals(directory).into_iter().map(Action::Commit));
+            actions.extend(self.permanently_failed.take_removals(directory).into_iter().map(Action::Commit));
         }
         let due = self.due.iter().take_while(|(due, _)| *due <= now).map(|(_, name)| name.clone());
         let due: Vec<Name> = due.collect();
@@ -448,21 +445,6 @@ impl StartCommands {
             if !has_own_changes {
                 self.removing.insert(node.clone());
                 actions.push(Action::Commit(Change::NodeRemoved { node }));
-            }
-        }
-        actions
-    }
-
-    /// Moves the children of leaving nodes that have no mover. They move immediately, because the node's deadline is
-    /// unknown. Each tick retries this, since a child can't move while another change to it is being logged.
-    fn evacuate_older_nodes(&mut self, directory: &Directory) -> Vec<Action> {
-        let leaving =
-            self.members.iter().filter(|it| it.serves && !it.accepts_children && !it.moves_children);
-        let leaving: Vec<NodeBoot> = leaving.map(|member| member.node.clone()).collect();
-        let mut actions = Vec::new();
-        for node in leaving {
-            for name in directory.on_node(&node) {
-                actions.extend(self.move_away(directory, name, |_| true));
             }
         }
         actions
@@ -534,7 +516,7 @@ impl StartCommands {
                 Err(due) => {
                     next.is_unplaced = true;
                     next.due = due;
-                    self.changed_troubles.insert(name.clone());
+                    self.changed_problems.insert(name.clone());
                 }
             },
             ChildStatus::Starting { node } | ChildStatus::Stopping { node, .. }
@@ -567,8 +549,8 @@ impl StartCommands {
     /// Drops the history of a claim that no longer exists.
     fn forget(&mut self, name: &Name) {
         self.targets.remove(name);
-        if self.histories.remove(name).is_some() || self.given_up.get(name).is_some() {
-            self.changed_troubles.insert(name.clone());
+        if self.histories.remove(name).is_some() || self.permanently_failed.get(name).is_some() {
+            self.changed_problems.insert(name.clone());
         }
     }
 
@@ -584,7 +566,7 @@ impl StartCommands {
         if let Some(task) = self.tasks.remove(name) {
             self.due.remove(&(task.due, name.clone()));
             if task.is_unplaced {
-                self.changed_troubles.insert(name.clone());
+                self.changed_problems.insert(name.clone());
             }
         }
     }
@@ -618,7 +600,7 @@ impl StartCommands {
     fn update_task(&mut self, now: MonotonicTime, directory: &Directory, name: &Name) {
         self.pending_changes.remove(name);
         if self.histories.contains_key(name) {
-            self.changed_troubles.insert(name.clone());
+            self.changed_problems.insert(name.clone());
         }
         let Some(child) = directory.get(name).and_then(|claim| claim.child()) else {
             return self.drop_task(name);

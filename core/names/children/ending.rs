@@ -14,9 +14,6 @@ mod note;
 use std::collections::BTreeMap;
 
 pub use self::note::{Cause, Note, Register};
-use crate::cluster::feature::Feature;
-use crate::cluster::placement::snapshot::Snapshot;
-use crate::ids::NodeName;
 use crate::names::children::tree::{self, ClaimStage, Phase};
 use crate::names::children::{declaration, on_demand, permanently_failed, records, saved, schedules, shards};
 use crate::names::registry::directory::{Change, restarts_without_node};
@@ -141,12 +138,6 @@ pub(crate) fn end_with_node(name: &Name, claim: &Claim, meta: &mut BTreeMap<Name
     }
 }
 
-/// Returns a member that could lead a directory, and would delete the state of each child that has lost its owner.
-pub fn older_member(snapshot: &Snapshot) -> Option<&NodeName> {
-    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(Feature::KeptState))?;
-    Some(older.name())
-}
-
 fn release(directory: &Directory, name: &Name, reason: &Reason) -> Vec<Change> {
     let Some(child) = child_in(directory, name) else { return Vec::new() };
     if declaration::is_renamed(directory, name) {
@@ -170,11 +161,11 @@ fn cause_of_release(directory: &Directory, name: &Name, child: &Child, reason: &
             Note::suspended(directory, name).map_or(Cause::Terminated, |note| note.cause)
         }
         (_, Reason::StartFailed(_)) => Cause::StartFailed,
-        (_, Reason::GivenUp(_)) => Cause::GivenUp,
-        (_, Reason::Crashed(_) | Reason::NodeDown) if child.spec.keeps_state => Cause::GivenUp,
+        (_, Reason::GivenUp(_)) => Cause::PermanentlyFailed,
+        (_, Reason::Crashed(_) | Reason::NodeDown) if child.spec.keeps_state => Cause::PermanentlyFailed,
         (_, Reason::Normal) if child.spec.keeps_state && is_held() => Cause::Suspended,
         (_, Reason::Normal | Reason::Ignored) if is_on_demand() => Cause::Idle,
-        (_, Reason::Crashed(_) | Reason::NodeDown) if is_on_demand() => Cause::GivenUp,
+        (_, Reason::Crashed(_) | Reason::NodeDown) if is_on_demand() => Cause::PermanentlyFailed,
         (_, Reason::Normal | Reason::Crashed(_) | Reason::NodeDown | Reason::Ignored) => Cause::Finished,
         (_, Reason::Moved | Reason::Dropped | Reason::Conflict(_)) => Cause::Suspended,
     }

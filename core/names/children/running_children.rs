@@ -510,7 +510,7 @@ impl RunningChildren {
     }
 
     /// An instance has exited because tumen rejected one of its requests.
-    pub fn handle_refused(&mut self, id: InstanceId, reason: String, handover_state: Bytes) -> Vec<Action> {
+    pub fn handle_rejected(&mut self, id: InstanceId, reason: String, handover_state: Bytes) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Failed(reason), None);
         };

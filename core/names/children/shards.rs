@@ -9,6 +9,7 @@
 
 mod mapping;
 mod orders;
+mod stored;
 
 use std::sync::Arc;
 
@@ -17,11 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{SetCommand, Step, next_steps, validate_order, validate_request};
 pub(super) use self::orders::{purge_from, retire};
-use crate::cluster::deploys::requirements::Requirement;
-use crate::cluster::feature::Feature;
-use crate::cluster::placement::snapshot::Snapshot;
-pub use crate::compat::shard_sets::{add_guard, is_guard};
-use crate::ids::NodeName;
+pub use self::stored::is_guard;
 use crate::names::children::ending::Register;
 use crate::names::children::specification::is_same_child;
 use crate::names::children::{records, saved, schedules, tree};
@@ -48,9 +45,9 @@ pub struct Record {
     pub wanted: u32,
     /// The count of all instances that run.
     pub count: u32,
-    /// True while a member doesn't know sets. As a primary it would run the shards as ordinary children, so none runs.
+    /// No longer set, but part of the stored record. While it is true, no shard runs. The next command clears it.
     pub awaits_upgrade: bool,
-    /// The count before the present pause. A primary of an older version forgets it.
+    /// The count before the present pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_from: Option<u32>,
     /// The rule for keys. It never changes.
@@ -76,11 +73,6 @@ impl Record {
         }
         let key = key_of(set);
         Self::decode(&key, &directory.meta(&key)?.value)
-    }
-
-    /// Returns what the set requires of a node that joins.
-    pub fn requirement(&self) -> Option<Requirement> {
-        (self.mapping == Mapping::Consistent).then_some(Requirement::CONSISTENT_MAPPING)
     }
 
     /// Returns whether the instances are to get another count.
@@ -164,13 +156,6 @@ pub fn index_in_key(key: &Name) -> Option<u32> {
     let (_, rest) = std::str::from_utf8(key.as_bytes()).ok()?.split_once('/')?;
     let (name, _) = rest.rsplit_once('/')?;
     parse(&Name::new(name).ok()?).map(|(_, index)| index)
-}
-
-/// Returns a member that doesn't know sets with this mapping, and could lead a directory.
-pub fn older_member(snapshot: &Snapshot, mapping: Mapping) -> Option<&NodeName> {
-    let feature = if mapping == Mapping::Ranges { Feature::Shards } else { Feature::ShardMappings };
-    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(feature))?;
-    Some(older.name())
 }
 
 /// Returns the shards that a directory has of a set, each with its index.

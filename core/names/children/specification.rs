@@ -1,12 +1,15 @@
 //! How a child is started, restarted and placed.
 //!
-//! All logic reads a [`Specification`], which has one field for each fact. The public [`Spec`](crate::compat::spec::Spec) is made
+//! All logic reads a [`Specification`], which has one field for each fact. The public [`Spec`] is made
 //! from it for the API, and is also its stored form.
+
+mod stored;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::stored::Spec;
 use crate::ids::Kind;
 use crate::names::Arguments;
 use crate::names::children::needs::{InvalidNeeds, Needs};

@@ -80,7 +80,8 @@ pub enum Phase {
     /// It is stopping with this failure of one of its children.
     Failing(String),
     /// It has failed permanently. An operator can start it again while its parent exists.
-    GivenUp,
+    #[serde(rename = "GivenUp")]
+    PermanentlyFailed,
     /// It has exited permanently, and its parent is to fail with this text.
     Escalated(String),
 }
@@ -112,7 +113,7 @@ pub enum Action {
     Resume,
     /// Stops the running instance with this failure, and with it all its children.
     Fail(String),
-    /// As `Fail`, but the children keep their state. This and the following need `Feature::KeptState`.
+    /// As `Fail`, but the children keep their state.
     FailKeepingState(String),
     /// As `End`, with the cause that decides about the child's state.
     Stop(Cause),
@@ -158,7 +159,7 @@ impl Phase {
 
     /// True if the record has outlived its claim.
     pub const fn has_ended(&self) -> bool {
-        matches!(self, Self::GivenUp | Self::Escalated(_))
+        matches!(self, Self::PermanentlyFailed | Self::Escalated(_))
     }
 
     /// The failure with which a stopping instance exits. `None` if it moves or was terminated.
@@ -166,7 +167,7 @@ impl Phase {
         match self {
             Self::Held => Some(Blameless::SiblingFailed.to_string()),
             Self::Failing(reason) => Some(reason),
-            Self::Active | Self::Failed | Self::GivenUp | Self::Escalated(_) => None,
+            Self::Active | Self::Failed | Self::PermanentlyFailed | Self::Escalated(_) => None,
         }
     }
 }

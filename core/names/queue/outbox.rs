@@ -151,8 +151,8 @@ impl<T> Outbox<T> {
     }
 
     /// All messages of the batch are in their mailboxes, except for these, which are in the order of the batch.
-    pub fn handle_response(&mut self, now: MonotonicTime, refused: &[u64]) {
-        for number in refused.iter().rev() {
+    pub fn handle_response(&mut self, now: MonotonicTime, rejected: &[u64]) {
+        for number in rejected.iter().rev() {
             let Some(message) = self.messages.get(*number) else { continue };
             let line = self.lines.entry(message.actor).or_insert_with(ReceiverQueue::new);
             line.unsent.push_front(*number);

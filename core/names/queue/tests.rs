@@ -15,7 +15,7 @@ fn message(item: u64) -> QueuedMessage<u64> {
         bytes: 10,
         deadline: MonotonicTime::from_millis(1000 + item),
         out_of_order: false,
-        keeps_place: false,
+        keeps_slot: false,
     }
 }
 

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::PartitionId;
 use crate::names::children::{records, tree};
@@ -63,12 +62,10 @@ impl Snapshot {
     }
 }
 
-/// Returns the change with which a primary begins. A directory of an older version has no offsets until it loses data, so
-/// that no token falls if the upgrade is taken back.
+/// Returns the change with which a primary begins. A directory may have no offsets, and gets them once it loses data.
 pub fn opening(directory: &Directory, id: PartitionId, snapshot: &Snapshot) -> Option<Change> {
     let may_repeat_numbers = directory.last_number().0 == 0 || Era::of(snapshot, id) != Era::FIRST;
-    let needs_offsets = may_repeat_numbers && snapshot.all_have(Feature::Singletons);
-    if !needs_offsets && directory.meta(&key_of(id)).is_none() {
+    if !may_repeat_numbers && directory.meta(&key_of(id)).is_none() {
         return None;
     }
     raise(directory, id, snapshot.fencing_token())

@@ -105,8 +105,7 @@ pub enum Request {
         /// The key.
         key: Name,
     },
-    /// As `Start`, for a child that nobody waits for: a failed first start is retried like any later one. Needs
-    /// `Feature::Supervision`.
+    /// As `Start`, for a child that nobody waits for: a failed first start is retried like any later one.
     KeepRunning {
         /// The name.
         name: Name,
@@ -117,16 +116,16 @@ pub enum Request {
         /// The requesting node.
         from: NodeBoot,
     },
-    /// A request for a child, whose claim is logged together with its record. Needs `Feature::Trees`.
+    /// A request for a child, whose claim is logged together with its record.
     InTree {
         /// The child's place in its tree.
         record: Box<Record>,
         /// `Start`, `KeepRunning` or `TransferClaim`.
         request: Box<Request>,
     },
-    /// Changes a child of a tree. Idempotent. Needs `Feature::Trees`.
+    /// Changes a child of a tree. Idempotent.
     Tree(TreeCommand),
-    /// The present instance of a child stores its schedules. Idempotent. Needs `Feature::Trees`.
+    /// The present instance of a child stores its schedules. Idempotent.
     PutSchedules {
         /// Name of the child.
         name: Name,
@@ -136,8 +135,7 @@ pub enum Request {
         /// The record.
         value: Bytes,
     },
-    /// The present instance of a child saves its state. This and all later requests are idempotent, and need
-    /// `Feature::Singletons`.
+    /// The present instance of a child saves its state. This and all later requests are idempotent.
     Save {
         /// The record.
         saved: Saved,
@@ -180,7 +178,7 @@ pub enum Request {
     },
     /// One part of the arbiter's copy. Needs [`Mark::KeepsCopy`](crate::cluster::membership::start_marks::Mark::KeepsCopy).
     Restore(Box<Part>),
-    /// Changes a set of shards. Needs `Feature::Shards`.
+    /// Changes a set of shards.
     Shards {
         /// Name of the set.
         set: Name,
@@ -189,7 +187,7 @@ pub enum Request {
         /// The requesting node.
         from: NodeBoot,
     },
-    /// Changes a job. Needs `Feature::Jobs`.
+    /// Changes a job.
     Job {
         /// Name of the job.
         name: Name,

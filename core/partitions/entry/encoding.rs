@@ -16,10 +16,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, Expiry, KindId, KindIndex, LogEntry};
 use crate::encoding::Encoding;
 use crate::ids::{Epoch, Kind, Version};
+use crate::partitions::failure::stored::StoredError;
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
-use crate::partitions::request::{CallError, PublicCallError, Reply};
+use crate::partitions::request::{CallError, Reply};
 use crate::table::Payload;
 use crate::wire::PutNumber;
 
@@ -64,11 +65,10 @@ const ROWS: u8 = 6;
 const NUMBERED: u8 = 1;
 const KEYED: u8 = 2;
 
-/// Added to the kind of a change that is written with field names. No kind has such a number, so a node without
-/// `Feature::NamedFields` rejects the entry instead of misreading it.
+/// Added to the kind of a change that is written with field names. No kind has such a number.
 const NAMED: u64 = 1 << 16;
 /// Takes the place of the number of a kind that has none. Its name follows, or an empty text if it is the kind of the
-/// change before. A node without `Feature::KindNames` rejects the entry.
+/// change before.
 const BY_NAME: u64 = 1 << 17;
 
 impl LogEntry {
@@ -304,20 +304,20 @@ pub(in crate::partitions) fn put_reply(into: &mut BytesMut, reply: &Reply) {
     };
     match reply.as_ref().map_err(CallError::to_stored) {
         Ok(bytes) => tagged(OK, bytes),
-        Err(PublicCallError::NoPartition(text)) => tagged(NO_PARTITION, text.as_bytes()),
-        Err(PublicCallError::Rejected(text)) => tagged(REJECTED, text.as_bytes()),
-        Err(PublicCallError::WorkerFailed(text)) => tagged(WORKER_FAILED, text.as_bytes()),
-        Err(PublicCallError::Stale { version }) => {
+        Err(StoredError::NoPartition(text)) => tagged(NO_PARTITION, text.as_bytes()),
+        Err(StoredError::Rejected(text)) => tagged(REJECTED, text.as_bytes()),
+        Err(StoredError::WorkerFailed(text)) => tagged(WORKER_FAILED, text.as_bytes()),
+        Err(StoredError::Stale { version }) => {
             into.put_u8(STALE);
             put_number(into, version.0);
         }
-        Err(PublicCallError::NotReady) => into.put_u8(NOT_READY),
-        Err(PublicCallError::NoQuorum) => into.put_u8(NO_QUORUM),
-        Err(PublicCallError::Fenced { changed: false }) => into.put_u8(FENCED),
-        Err(PublicCallError::Fenced { changed: true }) => into.put_u8(FENCED_CHANGED),
-        Err(PublicCallError::Overloaded) => into.put_u8(OVERLOADED),
-        Err(PublicCallError::Timeout { maybe_applied: false }) => into.put_u8(TIMEOUT),
-        Err(PublicCallError::Timeout { maybe_applied: true }) => into.put_u8(TIMEOUT_MAYBE_APPLIED),
+        Err(StoredError::NotReady) => into.put_u8(NOT_READY),
+        Err(StoredError::NoQuorum) => into.put_u8(NO_QUORUM),
+        Err(StoredError::Fenced { changed: false }) => into.put_u8(FENCED),
+        Err(StoredError::Fenced { changed: true }) => into.put_u8(FENCED_CHANGED),
+        Err(StoredError::Overloaded) => into.put_u8(OVERLOADED),
+        Err(StoredError::Timeout { maybe_applied: false }) => into.put_u8(TIMEOUT),
+        Err(StoredError::Timeout { maybe_applied: true }) => into.put_u8(TIMEOUT_MAYBE_APPLIED),
     }
 }
 
@@ -334,8 +334,8 @@ pub(in crate::partitions) fn read_reply(from: &mut Bytes) -> Result<Reply, Decod
         NO_PARTITION => Err(CallError::NoPartition(read_text(from)?)),
         TIMEOUT => Err(CallError::Timeout { maybe_applied: false }),
         TIMEOUT_MAYBE_APPLIED => Err(CallError::Timeout { maybe_applied: true }),
-        REJECTED => Err(PublicCallError::Rejected(read_text(from)?).into()),
-        WORKER_FAILED => Err(PublicCallError::WorkerFailed(read_text(from)?).into()),
+        REJECTED => Err(StoredError::Rejected(read_text(from)?).into()),
+        WORKER_FAILED => Err(StoredError::WorkerFailed(read_text(from)?).into()),
         found => return Err(DecodeError::Tag { what: "reply", found }),
     })
 }

@@ -234,7 +234,7 @@ impl<E: Payload> Primary<E> {
         if *reply.fence() != self.fence || self.has_ended() {
             return actions;
         }
-        if let Reply::Refused { sealed_fence: sealed, .. } = reply {
+        if let Reply::Rejected { sealed_fence: sealed, .. } = reply {
             if sealed.supersedes(&self.fence) {
                 mark!("primary: a replica refused it for a newer fence");
                 self.depose(&mut actions);
@@ -279,7 +279,7 @@ impl<E: Payload> Primary<E> {
             | Reply::Behind { .. }
             | Reply::Tail { .. }
             | Reply::StateSnapshot { .. }
-            | Reply::Refused { .. } => return actions,
+            | Reply::Rejected { .. } => return actions,
         }
 
         self.advance(now, &mut actions);

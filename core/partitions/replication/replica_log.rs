@@ -165,7 +165,7 @@ impl<E: Payload> ReplicaLog<E> {
         let fence = *request.fence();
         // Every request seals, because a replica may have missed the `Seal` of this primary (R1).
         if let Err(sealed_fence) = self.seal(fence) {
-            return self.reply_refused(fence, sealed_fence);
+            return self.reply_rejected(fence, sealed_fence);
         }
 
         match request {
@@ -198,7 +198,7 @@ impl<E: Payload> ReplicaLog<E> {
     /// and the response. The caller must store the snapshot no later than the write that the response waits for.
     pub fn handle_state_snapshot(&mut self, header: StateSnapshotHeader) -> (bool, DeferredReply<E>) {
         if let Err(sealed_fence) = self.seal(header.fence) {
-            return (false, self.reply_refused(header.fence, sealed_fence));
+            return (false, self.reply_rejected(header.fence, sealed_fence));
         }
         if header.store_id != self.id.life {
             return (false, self.reply_sealed());
@@ -214,11 +214,11 @@ impl<E: Payload> ReplicaLog<E> {
     /// `keep` entries of limited size. Returns false, without a change, if the position is not committed yet or not
     /// newer than the last state snapshot.
     pub fn handle_state_snapshot_saved(&mut self, position: LogPosition, keep: u64) -> bool {
-        self.cut_log(position, keep, u64::MAX)
+        self.trim_log(position, keep, u64::MAX)
     }
 
     /// As [`Self::handle_state_snapshot_saved`], and keeps all entries after `needed_after` too.
-    pub(super) fn cut_log(&mut self, position: LogPosition, keep: u64, needed_after: u64) -> bool {
+    pub(super) fn trim_log(&mut self, position: LogPosition, keep: u64, needed_after: u64) -> bool {
         if position.sequence > self.commit_index
             || position <= self.snapshot_position
             || !self.log.contains(position)
@@ -386,8 +386,11 @@ impl<E: Payload> ReplicaLog<E> {
         }
     }
 
-    fn reply_refused(&self, fence: Fence, sealed_fence: Fence) -> DeferredReply<E> {
-        DeferredReply { after: None, reply: Reply::Refused { fence, replica: self.id.clone(), sealed_fence } }
+    fn reply_rejected(&self, fence: Fence, sealed_fence: Fence) -> DeferredReply<E> {
+        DeferredReply {
+            after: None,
+            reply: Reply::Rejected { fence, replica: self.id.clone(), sealed_fence },
+        }
     }
 
     fn reply_fetch(

@@ -292,7 +292,7 @@ fn a_seal_cuts_no_log_and_rejects_the_previous_epoch_whether_the_replica_counts_
         );
         assert!(matches!(reply.reply, Reply::Sealed { last, .. } if last == LogPosition::new(Epoch(1), 2)));
         let late = replica_log.handle_request(NOW, &Config::default(), append(None));
-        assert!(matches!(late.reply, Reply::Refused { sealed_fence, .. } if sealed_fence == fence(2)));
+        assert!(matches!(late.reply, Reply::Rejected { sealed_fence, .. } if sealed_fence == fence(2)));
     }
 }
 
@@ -361,7 +361,7 @@ fn an_older_snapshot_never_replaces_committed_entries() {
     // A snapshot from an older primary does not replace the state either.
     let older = StateSnapshotHeader { fence: fence(1), ..header(LogPosition::new(Epoch(1), 9)) };
     let (installed, reply) = replica_log.handle_state_snapshot(older);
-    assert!(!installed && matches!(reply.reply, Reply::Refused { .. }), "{reply:?}");
+    assert!(!installed && matches!(reply.reply, Reply::Rejected { .. }), "{reply:?}");
     let (installed, _) = replica_log.handle_state_snapshot(header(LogPosition::new(Epoch(2), 3)));
     check!(replica_log);
     assert!(installed, "a newer one does");
@@ -373,8 +373,8 @@ fn an_accepted_loss_continues_with_the_newest_logs_and_ends_the_epoch() {
     let members = [("a", 1), ("b", 1), ("c", 1), ("d", 1), ("e", 1)];
     let mut primary = nominated(Config::default(), own, record(2, &members));
     let alive = |node: &NodeName| ["a", "b", "c"].contains(&node.as_str());
-    let refused = primary.handle_loss_accepted(|_| true).unwrap_err();
-    assert!(matches!(refused, LossNotAccepted::MayAnswer(coming) if coming.len() == 4));
+    let rejected = primary.handle_loss_accepted(|_| true).unwrap_err();
+    assert!(matches!(rejected, LossNotAccepted::MayAnswer(coming) if coming.len() == 4));
     primary.handle_reply(NOW, sealed(id("b", 1), &[], 2, LogPosition::new(Epoch(1), 1)));
     // Three members are sufficient. c is available and may be the third.
     assert!(matches!(primary.handle_loss_accepted(alive), Err(LossNotAccepted::MayAnswer(_))));

@@ -92,7 +92,8 @@ pub enum Reply<E> {
     },
     /// A newer primary has contacted the replica. Nothing changed, and the replica accepts nothing from the older one
     /// any longer.
-    Refused {
+    #[serde(rename = "Refused")]
+    Rejected {
         /// Fence of the request.
         fence: Fence,
         /// The replying replica.
@@ -136,7 +137,7 @@ impl<E> Reply<E> {
             Self::Sealed { fence, .. }
             | Self::Acked { fence, .. }
             | Self::Behind { fence, .. }
-            | Self::Refused { fence, .. }
+            | Self::Rejected { fence, .. }
             | Self::Tail { fence, .. } => fence,
             Self::StateSnapshot { header, .. } => &header.fence,
         }
@@ -148,7 +149,7 @@ impl<E> Reply<E> {
             Self::Sealed { replica, .. }
             | Self::Acked { replica, .. }
             | Self::Behind { replica, .. }
-            | Self::Refused { replica, .. }
+            | Self::Rejected { replica, .. }
             | Self::Tail { replica, .. }
             | Self::StateSnapshot { replica, .. } => replica,
         }

@@ -47,7 +47,7 @@ pub struct Attempt(pub u32);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Request a session from the partition's primary. Report the result with [`SessionClient::handle_opened`],
-    /// [`SessionClient::handle_open_lost`] or [`SessionClient::handle_open_refused`].
+    /// [`SessionClient::handle_open_lost`] or [`SessionClient::handle_open_rejected`].
     Open {
         /// Random number that identifies this request to open a session. A retry with the same nonce returns the same
         /// session.
@@ -307,7 +307,7 @@ impl SessionClient {
     }
 
     /// The primary rejected the request to open a session. All waiting requests fail, and the next request tries again.
-    pub fn handle_open_refused(&mut self, nonce: u128, failure: &CallError) -> Vec<Action> {
+    pub fn handle_open_rejected(&mut self, nonce: u128, failure: &CallError) -> Vec<Action> {
         if self.opening.is_none() || nonce != self.nonce {
             return Vec::new();
         }

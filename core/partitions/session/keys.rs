@@ -8,9 +8,8 @@
 //!  each further owner ────────────────────▶ recorded under hash(key, owner)
 //! ```
 //!
-//! Versions without `Feature::KeyNotes` record a key with the hash of its request's bytes. That record stays as it is,
-//! so those versions can respond to a retry after a rollback. The owner and the digest are in a separate *note*, which
-//! those versions treat as another key: they replicate it, and let it expire together with its key. A note is logged
+//! A key is recorded with the hash of its request's bytes. The owner and the digest are in a separate *note*, which is
+//! stored like another key, and expires together with its key. A note is logged
 //! directly before its key and contains that position. So no key loses its note in a failover, and a note without its
 //! key is never found.
 
@@ -18,7 +17,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
-use crate::compat::failure::is_former_rejection;
+use crate::migrations::is_former_rejection;
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, LogEntry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
@@ -127,7 +126,7 @@ impl KeyNote {
             }
             (None, None) => return Ok(request),
             (None, Some(first @ FirstUse::WithoutNote(_))) => (request.key, first),
-            (None, Some(FirstUse::Noted(..) | FirstUse::Refused)) => {
+            (None, Some(FirstUse::Noted(..) | FirstUse::Rejected)) => {
                 return Ok(Keyed { key: own_key, ..request });
             }
         };
@@ -142,7 +141,7 @@ impl KeyNote {
                 Ok(Keyed { key, fingerprint })
             }
             FirstUse::WithoutNote(fingerprint) => Err(KeyConflict::Undecided(fingerprint)),
-            FirstUse::Noted(..) | FirstUse::Refused => Err(KeyConflict::OtherRequest),
+            FirstUse::Noted(..) | FirstUse::Rejected => Err(KeyConflict::OtherRequest),
         }
     }
 }
@@ -150,10 +149,10 @@ impl KeyNote {
 /// The request that used a key first.
 pub(super) enum FirstUse {
     Noted(Fingerprint, KeyNote),
-    /// The request's caller or primary didn't have `Feature::KeyNotes`.
+    /// The key is from before there were notes.
     WithoutNote(Fingerprint),
-    /// A primary without that feature rejected the request, and stored the rejection.
-    Refused,
+    /// The same, and the primary rejected the request, and stored the rejection.
+    Rejected,
 }
 
 /// Reason why a request may not use its key. Nothing changed.
@@ -197,7 +196,7 @@ impl Sessions {
         Some(match note.and_then(|note| KeyNote::decode(&mut note.ok()?)) {
             Some(note) => FirstUse::Noted(record.fingerprint, note),
             None if record.reply().is_some_and(|reply| reply.as_ref().is_err_and(is_former_rejection)) => {
-                FirstUse::Refused
+                FirstUse::Rejected
             }
             None => FirstUse::WithoutNote(record.fingerprint),
         })

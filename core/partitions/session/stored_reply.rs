@@ -4,13 +4,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::partitions::request::{PublicCallError, Reply};
+use crate::partitions::failure::stored::StoredError;
+use crate::partitions::request::Reply;
 
 /// Maximum length of a reply without an allocation, in bytes.
 const INLINE_LEN_MAX: usize = 24;
 
 /// A reply as state snapshots contain it.
-type Stored = Result<Bytes, PublicCallError>;
+type Stored = Result<Bytes, StoredError>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
@@ -31,7 +32,7 @@ impl StoredReply {
 
     /// Length of its bytes or of its error's text.
     pub(super) fn len(&self) -> usize {
-        use PublicCallError::{NoPartition, Rejected, WorkerFailed};
+        use StoredError::{NoPartition, Rejected, WorkerFailed};
         match self {
             Self::Short(bytes) => bytes.len(),
             Self::Other(Ok(bytes)) => bytes.len(),

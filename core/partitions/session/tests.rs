@@ -340,8 +340,8 @@ fn a_session_is_left_before_it_can_expire() {
 fn a_rejected_opening_fails_all_waiting_requests() {
     let mut client = client();
     client.handle_request(seconds(1), RequestTicket(1));
-    let refused = Action::Fail { ticket: RequestTicket(1), failure: CallError::Overloaded };
-    assert_eq!(client.handle_open_refused(101, &CallError::Overloaded), [refused]);
+    let rejected = Action::Fail { ticket: RequestTicket(1), failure: CallError::Overloaded };
+    assert_eq!(client.handle_open_rejected(101, &CallError::Overloaded), [rejected]);
     assert_eq!(client.handle_request(seconds(2), RequestTicket(2)), [Action::Open { nonce: 102 }]);
     let stopped = Action::Fail { ticket: RequestTicket(2), failure: CallError::NotReady };
     assert_eq!(client.handle_end(), [stopped]);

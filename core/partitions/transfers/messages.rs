@@ -35,17 +35,16 @@ pub enum ReplicaRequest {
     FullSync,
     /// Same as [`ReplicaRequest::FullSync`], for one partition, if the receiver leads it.
     SyncPartition(PartitionId),
-    /// Requests the progress of the transfers that the receiver sends. It needs
-    /// [`Feature::CatchUp`](crate::cluster::feature::Feature::CatchUp). The reply is [`ReplicaRequestReply::Outgoing`].
+    /// Requests the progress of the transfers that the receiver sends.
+    /// The reply is [`ReplicaRequestReply::Outgoing`].
     ListOutgoing,
-    /// Requests which rows of this partition's table the receiver has. It needs
-    /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is
+    /// Requests which rows of this partition's table the receiver has.
+    /// The reply is
     /// [`ReplicaRequestReply::Held`].
     HeldRows(PartitionId),
-    /// Sent by a node without `Feature::Repairs` before it accepts a loss. The receiver deletes nothing. The
-    /// reply is [`ReplicaRequestReply::Deleted`].
+    /// No longer sent. It keeps the numbers of the later variants.
     DeleteDamaged(PartitionId),
-    /// Requests the first rows of a range, for a repair. It needs [`Feature::Repairs`](crate::cluster::feature::Feature::Repairs).
+    /// Requests the first rows of a range, for a repair.
     /// The reply is [`ReplicaRequestReply::Rows`].
     ReadRows {
         /// The partition.
@@ -55,20 +54,21 @@ pub enum ReplicaRequest {
         /// The keys.
         range: KeyRange,
     },
-    /// Requests the damaged rows that the receiver can get from no replica. It needs
-    /// [`Feature::Repairs`](crate::cluster::feature::Feature::Repairs). The reply is [`ReplicaRequestReply::LostRows`].
+    /// Requests the damaged rows that the receiver can get from no replica.
+    /// The reply is [`ReplicaRequestReply::LostRows`].
     LostRows {
         /// The partition.
         partition: PartitionId,
         /// True if an operator accepts the loss of these rows.
-        gives_up: bool,
+        #[serde(rename = "gives_up")]
+        accepts_loss: bool,
     },
-    /// Requests that the receiver quarantines a copy of its replica, because rows are about to be abandoned. It needs
-    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is
+    /// Requests that the receiver quarantines a copy of its replica, because rows are about to be abandoned.
+    /// The reply is
     /// [`ReplicaRequestReply::SetAside`].
     SetAside(PartitionId),
-    /// Requests the replicas whose table files are damaged. It needs
-    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is
+    /// Requests the replicas whose table files are damaged.
+    /// The reply is
     /// [`ReplicaRequestReply::Damaged`].
     ListDamaged,
 }
@@ -92,7 +92,7 @@ pub enum ReplicaRequestReply {
     Outgoing(Vec<(NodeName, Outgoing)>),
     /// The rows that the replying node has.
     Held(HeldRows),
-    /// True if a node without `Feature::Repairs` has deleted its damaged replica.
+    /// The reply to [`ReplicaRequest::DeleteDamaged`].
     Deleted(bool),
     /// The requested rows.
     Rows(RowsReply),

@@ -168,13 +168,13 @@ fn full_threads_reject_only_after_a_call_of_the_method_was_overdue() {
         slices.push(at(0), method, (method == 0).then_some(second), ());
         (0..100).for_each(|_| slices.push(at(500), method, Some(second), ()));
     }
-    assert!(!slices.refuses(0, second, 1, cost));
+    assert!(!slices.rejects(0, second, 1, cost));
 
     slices.remove_void(at(801), |()| false);
-    assert!(slices.refuses(0, second, 1, cost));
-    assert!(!slices.refuses(0, second, 8, cost), "with more threads it would be in time");
-    assert!(!slices.refuses(0, 2 * second, 1, cost), "a patient caller");
-    assert!(!slices.refuses(1, second, 1, cost), "another method");
+    assert!(slices.rejects(0, second, 1, cost));
+    assert!(!slices.rejects(0, second, 8, cost), "with more threads it would be in time");
+    assert!(!slices.rejects(0, 2 * second, 1, cost), "a patient caller");
+    assert!(!slices.rejects(1, second, 1, cost), "another method");
 }
 
 #[test]

@@ -400,9 +400,9 @@ fn extreme_problems_are_solved_or_rejected_and_never_panic() {
     assert!(assign(&Problem::new(&idle, 5, 3)).rows().all(<[u32]>::is_empty));
     assert_eq!(assign(&Problem::new(&nodes, 0, 3)).len(), 0);
     for (partitions, replication) in [(65_537, 3), (u32::MAX, 3), (5, 0), (5, 65), (5, u32::MAX)] {
-        let refused =
+        let rejected =
             Balanced.assign(&Problem::new(&nodes, partitions, replication)).unwrap_err().to_string();
-        assert!(refused.contains("nothing was changed"), "{refused}");
+        assert!(rejected.contains("nothing was changed"), "{rejected}");
     }
     let twice = [nodes[0].clone(), nodes[1].clone(), nodes[0].clone()];
     assert!(Balanced.assign(&Problem::new(&twice, 5, 3)).unwrap_err().to_string().contains("n0"));

@@ -251,7 +251,8 @@ fn a_frozen_node_is_replaced_after_its_lease_and_serves_again_after_the_thaw() {
 fn a_leader_that_was_cut_off_waits_for_the_members_that_return_late() {
     for seed in 0..20 {
         let mut world = cluster_of(3, seed);
-        for (n, frozen) in [(2, 10_000), (3, 10_900)] {
+        // The second node returns within one lease after the first.
+        for (n, frozen) in [(2, 10_000), (3, 10_400)] {
             let sleeper = world.boot_of(&name(n)).unwrap();
             world.freeze(&sleeper, ms(frozen));
         }
@@ -510,8 +511,9 @@ fn a_single_replica_moves_only_with_its_state() {
 
 #[test]
 fn storms_over_replicated_partitions_end_with_in_sync_replicas() {
-    let given_up: usize = crate::storms::seeds(3).map(storm_of_replicated_partitions).sum();
-    assert!(given_up > 0, "nothing was ever lost");
+    // Few storms lose a partition. That with seed 8 does.
+    let lost: usize = crate::storms::seeds(2).chain([8]).map(storm_of_replicated_partitions).sum();
+    assert!(lost > 0, "nothing was ever lost");
 }
 
 /// In this storm the replica sets change while a snapshot waits for releases.
@@ -571,7 +573,7 @@ fn storm_of_replicated_partitions(seed: u64) -> usize {
         left = (outcomes.into_iter())
             .filter_map(|(partition, outcome)| match outcome {
                 LossOutcome::Accepted(_) => None,
-                LossOutcome::Refused(AskError::Overtaken(_)) => Some(partition),
+                LossOutcome::Rejected(AskError::Overtaken(_)) => Some(partition),
                 other => panic!("seed {seed}: {partition}: {other:?}"),
             })
             .collect();
@@ -591,7 +593,7 @@ fn a_loss_is_accepted_only_if_fewer_than_s_replicas_can_answer() {
         world.accept_loss(partition).unwrap();
         world.pass(ms(200));
         match world.take_losses().as_slice() {
-            [(_, LossOutcome::Refused(reason))] => reason.to_string(),
+            [(_, LossOutcome::Rejected(reason))] => reason.to_string(),
             other => panic!("{other:?}"),
         }
     };

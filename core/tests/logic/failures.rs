@@ -2,8 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use tumen_core::compat::failure;
-use tumen_core::partitions::failure::{Cause, Failure, Source};
+use tumen_core::partitions::failure::{Cause, Failure, Source, stored};
 use tumen_core::partitions::identity::Fingerprint;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, PublicCallError};
@@ -73,17 +72,18 @@ fn texts() -> impl Strategy<Value = String> {
     prop::collection::vec(prop::sample::select(parts), 0..4).prop_map(|parts| parts.concat())
 }
 
-fn sent(error: &CallError, reads_fields: bool) -> CallError {
-    bincode::deserialize(&bincode::serialize(&error.clone().for_peer(reads_fields)).unwrap()).unwrap()
+/// Returns the error after a round trip in its present form, which is the stored one unless it was made for a peer.
+fn read_back(error: &CallError) -> CallError {
+    bincode::deserialize(&bincode::serialize(error).unwrap()).unwrap()
 }
 
 #[test]
 fn released_texts_keep_their_meaning() {
     for &(text, rejection) in RELEASED {
-        assert_eq!(failure::read(text).refusal(), Some(rejection), "{text}");
+        assert_eq!(stored::read(text).rejection(), Some(rejection), "{text}");
         let is_about_backup =
             matches!(rejection, RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost);
-        let recognised = failure::backup_rejection(&format!("rejected: {text}"));
+        let recognised = stored::backup_rejection(&format!("rejected: {text}"));
         assert_eq!(recognised, is_about_backup.then_some(rejection), "{text}");
     }
 }
@@ -93,46 +93,45 @@ proptest! {
 
     #[test]
     fn what_a_release_wrote_keeps_its_bytes(text in texts()) {
-        for released in [PublicCallError::Rejected(text.clone()), PublicCallError::WorkerFailed(text)] {
-            let bytes = bincode::serialize(&released).unwrap();
+        // The numbers of the variants `Rejected` and `WorkerFailed`.
+for variant in [7_u32, 8] {
+let bytes = bincode::serialize(&(variant, &text)).unwrap();
             let read: CallError = bincode::deserialize(&bytes).unwrap();
             prop_assert_eq!(bincode::serialize(&read).unwrap(), bytes);
-            prop_assert_eq!(PublicCallError::from(read), released);
         }
     }
 
     #[test]
-    fn no_text_changes_the_cause_for_an_older_node(text in texts()) {
+    fn no_text_changes_the_cause_in_the_stored_form(text in texts()) {
         for own in [CallError::Rejected(text.as_str().into()), CallError::WorkerFailed(text.as_str().into())] {
-            prop_assert_eq!(sent(&own, false), own);
+            prop_assert_eq!(read_back(&own), own);
         }
         for rejection in [RejectReason::Other, RejectReason::Invalid] {
-            prop_assert_eq!(RejectReason::of(&sent(&rejection.error(&text), false)), Some(rejection));
+            prop_assert_eq!(RejectReason::of(&read_back(&rejection.error(&text))), Some(rejection));
         }
         let not_running = RejectReason::NotRunning.error(format!("a worker does not run: {text}"));
-        prop_assert_eq!(RejectReason::of(&sent(&not_running, false)), Some(RejectReason::NotRunning));
+        prop_assert_eq!(RejectReason::of(&read_back(&not_running)), Some(RejectReason::NotRunning));
     }
 
     #[test]
-    fn a_released_rejection_keeps_its_text_and_its_doubt(text in texts(), is_in_doubt: bool) {
+    fn a_public_rejection_keeps_its_text_and_its_doubt(text in texts(), is_in_doubt: bool) {
         let certain = CallError::Rejected(text.as_str().into());
-        let error = if is_in_doubt { certain.clone().after_change() } else { certain.clone() };
-        let released = PublicCallError::from(error.clone());
-        prop_assert_eq!(&released, &PublicCallError::from(certain));
-        prop_assert_eq!(released.maybe_changed(), is_in_doubt);
-        prop_assert_eq!(CallError::from(released), error);
+        let error = if is_in_doubt { certain.after_change() } else { certain };
+        let public = PublicCallError::from(error.clone());
+        prop_assert_eq!(public.maybe_changed(), is_in_doubt);
+        prop_assert_eq!(CallError::from(public), error);
     }
 
     #[test]
     fn tagged_fields_carry_everything(text in texts(), maybe_changed: bool, maybe_unseen: bool, source: Option<(String, Option<String>)>) {
         let rejections = RELEASED.iter().map(|(_, rejection)| *rejection).chain([RejectReason::Unavailable]);
-        for cause in rejections.map(Cause::Refused).chain([Cause::Plain, Cause::Typed, Cause::ReplyErased]) {
+        for cause in rejections.map(Cause::RuntimeRejection).chain([Cause::Plain, Cause::Typed, Cause::ReplyErased]) {
             let mut failure = Failure::new(cause, &text);
             failure.maybe_changed = maybe_changed;
             failure.maybe_unseen = maybe_unseen;
             failure.source = source.clone().map(|(code, actor)| Source { code, actor });
             let error = CallError::Rejected(failure);
-            prop_assert_eq!(sent(&error, true), error);
+            prop_assert_eq!(read_back(&error.clone().for_peer()), error);
         }
     }
 }

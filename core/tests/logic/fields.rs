@@ -7,8 +7,8 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use tumen_core::call_chain::CallChain;
-use tumen_core::call_header::{CallHeader, WITH_HEADER};
-use tumen_core::compat::call_header as old_header;
+use tumen_core::call_header::CallHeader;
+use tumen_core::call_header::nested;
 use tumen_core::fields::{self, Field, FieldError, UNKNOWN_LEN_MAX, Unknown};
 use tumen_core::ids::MessageId;
 use tumen_core::trace_context::TraceContext;
@@ -137,16 +137,13 @@ fn a_nested_call_inherits_only_the_unknown_fields_of_the_chain() {
 }
 
 #[test]
-fn a_chain_for_an_older_node_keeps_its_bytes() {
+fn a_chain_in_the_nested_form_is_read() {
     let header = CallHeader { chain: chain(&["cart/ann".into()], "ann"), ..CallHeader::default() };
-    let mut message = WITH_HEADER;
-    let mut body = header.wrap(MESSAGE, b"");
-    old_header::rewrap(&mut message, &mut body);
+    let message = MessageId(u64::from_be_bytes(*b"tumen.cc"));
 
     let released = b"\x07\0\0\0\0\0\0\0\x04\x12\0\0\0trace identity ann\x0f\0\0\0trace state a=1\
         \x3d\0\0\0trace 00-00000000000000000000000000000001-0000000000000002-01\x08\0\0\0cart/ann";
-    assert_eq!(&message.0.to_be_bytes(), b"tumen.cc");
-    assert_eq!(&body[..], released);
-    assert!((0..body.len()).all(|end| old_header::unwrap(message, &mut body.slice(..end)).is_err()));
-    assert_eq!(old_header::unwrap(message, &mut body), Ok((MESSAGE, header)));
+    let mut body = Bytes::from_static(released);
+    assert!((0..body.len()).all(|end| nested::unwrap(message, &mut body.slice(..end)).is_err()));
+    assert_eq!(nested::unwrap(message, &mut body), Ok((MESSAGE, header)));
 }

@@ -27,7 +27,7 @@ fn cluster(zones: &str, voters: &[usize]) -> Facts {
         voters: voters.iter().map(|number| (StoreId(*number as u64), name(*number))).collect(),
         active_voters: voters.iter().copied().map(name).collect(),
         reached: snapshot.members.iter().map(|member| member.id().clone()).collect(),
-        cut_links: BTreeSet::new(),
+        broken_links: BTreeSet::new(),
         lagging: snapshot.members.iter().map(|member| (member.id().clone(), BTreeSet::new())).collect(),
         departures: Departures::default(),
         floor: Floor::of(&Configuration::default()),
@@ -297,7 +297,7 @@ fn the_margin_is_the_size_of_the_largest_sets_that_may_all_stop() {
 #[test]
 fn a_cut_link_needs_a_node_that_reaches_both_ends() {
     let mut facts = one_partition(&[0, 1, 2, 3, 4]);
-    facts.cut_links = [[name(0), name(1)], [name(1), name(2)]].into();
+    facts.broken_links = [[name(0), name(1)], [name(1), name(2)]].into();
     assert_eq!(without(&facts, &[3]), []);
     assert_eq!(without(&facts, &[3, 4]), [LinksWithoutRelay]);
     assert_eq!(without(&facts, &[1, 3]), []);

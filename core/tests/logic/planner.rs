@@ -24,7 +24,6 @@ fn member(number: u64, weight: u32, kinds: &[&str]) -> MemberFacts {
         traits: Default::default(),
         serves: true,
         accepts_children: true,
-        moves_children: true,
         unbalanced_kinds: Vec::new(),
     }
 }

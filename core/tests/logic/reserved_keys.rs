@@ -4,7 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The declaration, and two files whose texts are no keys.
-const EXEMPT: [&str; 3] = ["core/reserved.rs", "core/compat/greeting_modes.rs", "core/compat/spec.rs"];
+const EXEMPT: [&str; 3] = [
+    "core/reserved.rs",
+    "core/cluster/membership/greeting/modes.rs",
+    "core/names/children/specification/stored.rs",
+];
 
 #[test]
 fn only_the_declaration_spells_a_reserved_key() {

@@ -48,7 +48,7 @@ fn assert_greets_with(memory: &KnownStores, marks: &[StoreMark]) {
         modes: Vec::new(),
         lease: lease::Config::default(),
         consistency: Default::default(),
-        requirements: None,
+        admission: None,
     };
 
     let sent: Vec<StoreMark> = greeting.with_store_marks(memory).store_marks().collect();

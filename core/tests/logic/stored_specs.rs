@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tumen_core::compat::spec::Spec;
 use tumen_core::names::children::needs::{InvalidNeeds, Needs};
 use tumen_core::names::children::placement::PlacementStrategy;
+use tumen_core::names::children::specification::Spec;
 use tumen_core::names::children::specification::{RestartLimit, Specification, is_same_child};
 use tumen_core::supervision::Restart;
 use tumen_core::{Kind, encoding};
@@ -88,8 +88,8 @@ fn a_users_window_keeps_no_state() {
 fn needs_that_cannot_be_stored_are_rejected() {
     let mut needs = Needs::NONE;
     needs.requires = (0..8).map(|number| format!("a-rather-long-label-{number}")).collect();
-    let refused = limited(None).placed(needs, PlacementStrategy::Uniform);
-    assert!(matches!(refused, Err(InvalidNeeds::TooLong(_))), "{refused:?}");
+    let rejected = limited(None).placed(needs, PlacementStrategy::Uniform);
+    assert!(matches!(rejected, Err(InvalidNeeds::TooLong(_))), "{rejected:?}");
 }
 
 #[test]

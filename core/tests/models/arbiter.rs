@@ -63,7 +63,7 @@ enum Step {
     /// The node reads, or its swap arrives, or the answer does.
     Continue(usize),
     /// The node's swap fails with an error, whether it has arrived or not.
-    GiveUp(usize),
+    PermanentFailure(usize),
     /// The scenario's outage is over now, or the record is deleted.
     Fault,
 }
@@ -162,7 +162,7 @@ impl World {
                     Some(false) => {}
                 },
             },
-            Step::GiveUp(at) => match self.nodes[at].swap.take() {
+            Step::PermanentFailure(at) => match self.nodes[at].swap.take() {
                 Some(swap) if self.is(Mutant::TrustsUnknownOutcome) => self.succeed(at, swap),
                 Some(_) => self.nodes[at].watch.handle_failure(),
                 None => {}
@@ -300,8 +300,14 @@ fn wall_clock(at: usize, ticks: u64) -> UnixMillis {
 
 /// Explores all orders of steps. Returns whether any has a takeover, or the shortest with a violation.
 fn explore(scenario: Scenario, mutant: Option<Mutant>) -> Result<bool, (Violation, Vec<Step>)> {
-    let steps =
-        [Step::Tick, Step::Fault, Step::Continue(0), Step::Continue(1), Step::GiveUp(0), Step::GiveUp(1)];
+    let steps = [
+        Step::Tick,
+        Step::Fault,
+        Step::Continue(0),
+        Step::Continue(1),
+        Step::PermanentFailure(0),
+        Step::PermanentFailure(1),
+    ];
     let mut seen = HashSet::new();
     let mut level = vec![(World::new(scenario, mutant), Vec::new())];
     let mut has_takeover = false;

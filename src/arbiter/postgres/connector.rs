@@ -215,11 +215,11 @@ async fn negotiate(
     let has_no_rule = rejection.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
     // libpq gives up TLS after any failed handshake, but some fail only with rustls. So the only reason to send in the clear
     // is a default file of authorities that is meant for another server.
-    let may_give_up_tls = matches!(authorities, Authorities::Default(_))
+    let may_drop_tls = matches!(authorities, Authorities::Default(_))
         && certificate_error(&rejection) == Some(&CertificateError::UnknownIssuer);
     let second = match mode {
         Mode::Allow if rejection.as_db_error().is_some() => SslMode::Require,
-        Mode::Prefer if has_no_rule || may_give_up_tls => SslMode::Disable,
+        Mode::Prefer if has_no_rule || may_drop_tls => SslMode::Disable,
         _ => return Err(describe(&rejection)),
     };
     let outcome = log_in(config.ssl_mode(second), tls).await;

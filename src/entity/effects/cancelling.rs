@@ -3,7 +3,6 @@
 use super::{Effect, EffectId};
 use crate::entity::{Entity, EntityContext, EntityMethods};
 use crate::error::Result;
-use crate::node::all_control_effects;
 
 /// The effects that a handler has cancelled. An effect that had already completed is in neither list, although its
 /// result may still be in flight.
@@ -87,12 +86,9 @@ impl<E: Entity> CancelEffects<'_, E> {
 }
 
 fn cancel<E: Entity>(cx: &mut EntityContext<E>, target: &str) -> Result<CancelledEffects> {
-    // An older release that takes the partition over would run them all the same.
-    let is_certain = all_control_effects(cx.node_handle());
-
     let mut cancelled = CancelledEffects::default();
     for effect in cx.scope.cancel_effects(target)? {
-        if is_certain && !effect.may_have_run {
+        if !effect.may_have_run {
             cancelled.prevented.push(EffectId(effect.id));
         } else {
             cancelled.may_have_run.push(EffectId(effect.id));

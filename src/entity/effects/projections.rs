@@ -155,7 +155,7 @@ impl<P: Projection> EffectType for TypedProjection<P> {
         })
     }
 
-    fn give_up(&self, _: DurableMessage<'_>, _: &EffectError) -> Result<Option<Bytes>, EffectError> {
+    fn abandon(&self, _: DurableMessage<'_>, _: &EffectError) -> Result<Option<Bytes>, EffectError> {
         Ok(None)
     }
 }
@@ -185,14 +185,14 @@ fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>>
     let change = match (&unread.change, &batch.state) {
         (projections::Change::Event(event), _) => {
             Change::Event(decode(event, Encoding::Named).map_err(|err| {
-                Error::refused(format!(
+                Error::runtime_rejection(format!(
                     "event {} cannot be read: {err}; deploy a version that can, or skip it",
                     unread.number
                 ))
             })?)
         }
         (projections::Change::State, Some((record, table))) => Change::State(state::read(record, table)?),
-        (projections::Change::State, None) => return Err(Error::refused("the state is missing")),
+        (projections::Change::State, None) => return Err(Error::runtime_rejection("the state is missing")),
         (projections::Change::Reset, _) => Change::Reset,
         (projections::Change::Deleted | projections::Change::DeletedAfterGap, _) => Change::Deleted,
     };

@@ -14,7 +14,7 @@ use crate::node::Node;
 /// As [`Page::read`]. `without` has the partitions that are missing from the consistent snapshot.
 pub(super) async fn read_page(
     node: &Node,
-    cut: u64,
+    snapshot_id: u64,
     without: &[PartitionId],
     subject: &RecordScope,
     after: Bytes,
@@ -24,11 +24,13 @@ pub(super) async fn read_page(
         RecordScope::Worker(kind, partition) => {
             page.push_parts(
                 *partition,
-                node.cuts().read_parts(cut, kind, *partition, after, PAGE_LEN).await?,
+                node.consistent_snapshots()
+                    .read_parts(snapshot_id, kind, *partition, after, PAGE_LEN)
+                    .await?,
             )?;
         }
         RecordScope::Config => {
-            for (key, value) in node.cuts().read_configuration(cut).await? {
+            for (key, value) in node.consistent_snapshots().read_configuration(snapshot_id).await? {
                 page.push(&ValueRecord { key: text(key.as_bytes()), value: text(value.as_bytes()) })?;
             }
         }
@@ -37,7 +39,7 @@ pub(super) async fn read_page(
             let group = if *subject == RecordScope::Keys { GroupId::Users } else { GroupId::Names };
             let mut within = after;
             let index = within.try_get_u32().unwrap_or(0);
-            let places = node.cuts().places();
+            let places = node.consistent_snapshots().places();
             let next = places
                 .into_iter()
                 .filter(|it| it.group == group && it.index >= index)
@@ -48,14 +50,14 @@ pub(super) async fn read_page(
                 page.missing.push(MissingData::new(place, "records that were not served"));
                 None
             } else if group == GroupId::Users {
-                read_keys(node, cut, place, within, &mut page).await?
+                read_keys(node, snapshot_id, place, within, &mut page).await?
             } else {
-                read_directory(node, cut, place, subject, within, &mut page).await?
+                read_directory(node, snapshot_id, place, subject, within, &mut page).await?
             };
             let index = if last.is_some() { place.index } else { place.index + 1 };
             page.next = Some([&index.to_be_bytes()[..], &last.unwrap_or_default()].concat().into());
         }
-        RecordScope::Names | RecordScope::Messages(..) => return Page::read(node, subject, after).await,
+        RecordScope::Names => return Page::read(node, subject, after).await,
     }
     Ok(page)
 }
@@ -63,13 +65,13 @@ pub(super) async fn read_page(
 /// Adds the next keys of a partition. Returns where to continue, unless there were none.
 async fn read_keys(
     node: &Node,
-    cut: u64,
+    snapshot_id: u64,
     partition: PartitionId,
     mut after: Bytes,
     page: &mut Page,
 ) -> Result<Option<Bytes>> {
     let from = after.try_get_u64().unwrap_or(0);
-    let keys = node.cuts().read_keys(cut, partition, from).await?;
+    let keys = node.consistent_snapshots().read_keys(snapshot_id, partition, from).await?;
     let next = (!keys.is_empty()).then(|| Bytes::copy_from_slice(&(from + keys.len() as u64).to_be_bytes()));
 
     let spec = super::keys::spec_of(node)?;
@@ -80,7 +82,7 @@ async fn read_keys(
 /// The same for the metadata or the children of a directory.
 async fn read_directory(
     node: &Node,
-    cut: u64,
+    snapshot_id: u64,
     directory: PartitionId,
     subject: &RecordScope,
     after: Bytes,
@@ -91,7 +93,8 @@ async fn read_directory(
     } else {
         DirectoryQuery::Children(after)
     };
-    let DirectoryPage { meta, children } = node.cuts().read_directory(cut, directory, &query).await?;
+    let DirectoryPage { meta, children } =
+        node.consistent_snapshots().read_directory(snapshot_id, directory, &query).await?;
 
     let mut last = None;
     for (key, value) in meta {

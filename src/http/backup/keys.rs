@@ -70,7 +70,8 @@ impl KeyRecord {
 /// Returns the keys of these owners.
 pub(super) fn owned_by(records: Vec<KeyRecord>, owners: &[u64]) -> Result<Vec<CopiedKey>> {
     let keys: Option<Vec<CopiedKey>> = records.into_iter().map(KeyRecord::into_key).collect();
-    let mut keys = keys.ok_or_else(|| Error::refused("the record of an idempotency key is damaged"))?;
+    let mut keys =
+        keys.ok_or_else(|| Error::runtime_rejection("the record of an idempotency key is damaged"))?;
     keys.retain(|key| key.owner().is_some_and(|owner| owners.contains(&owner)));
     Ok(keys)
 }
@@ -87,7 +88,7 @@ pub(super) async fn write(node: &Node, lines: &[u8], selection: &Selection) -> R
     for record in parse_records::<KeyRecord>(lines)? {
         let (key, indexes) = record
             .place(&spec)
-            .ok_or_else(|| Error::refused("the record of an idempotency key is damaged"))?;
+            .ok_or_else(|| Error::runtime_rejection("the record of an idempotency key is damaged"))?;
         let selected: Vec<_> =
             indexes.map(PartitionId::user).filter(|partition| selection.has(*partition)).collect();
         written += u64::from(!selected.is_empty());

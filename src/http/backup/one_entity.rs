@@ -98,12 +98,8 @@ pub(crate) async fn restore_entity(
     if !request.is_check && restore::requested(&app, &uri)?.is_none() {
         app.node.partition_client().check_not_restoring()?;
     }
-    if !app.node.backups().can_restore_entity() {
-        let message = "restoring one entity needs 0.1.14 on all nodes, and the present data format; nothing changed; upgrade first";
-        return Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message));
-    }
 
-    let backup = InBackup::of(request.record.id(), &request.letters, is_complete);
+    let backup = InBackup::of(request.record.id(), &request.sent_messages, is_complete);
     let restorer = Restorer { partitions: app.node.partition_client().clone(), backup };
     // The entity would stay held if the client's disconnect stopped the restore between two steps.
     let running = task::spawn(async move {
@@ -132,7 +128,7 @@ fn read_upload(
     let mut messages = Vec::new();
     for PartRecord { change, .. } in records {
         match ExportPart::decode(&change.0).ok_or_else(|| invalid("a record is damaged"))? {
-            ExportPart::Letter { change, .. } => {
+            ExportPart::SentMessage { change, .. } => {
                 for (location, number, bytes) in ExportPart::messages_in(change) {
                     messages.extend(
                         DurableMessage::decode(&bytes).and_then(|it| Found::of(&id, location, number, &it)),
@@ -156,7 +152,7 @@ fn read_upload(
         record: record.ok_or_else(|| invalid(&format!("the records have no entity {id:?}")))?,
         items,
         keys,
-        letters: messages,
+        sent_messages: messages,
         is_check: query::flag(uri, "check")?,
         choice,
         runs_overdue: query::flag(uri, "run_overdue")?,
@@ -166,7 +162,7 @@ fn read_upload(
 
 impl Report {
     fn of(
-        EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys }: EntityRestoreOutcome,
+        EntityRestoreOutcome { sent_messages: messages, schedules, unanswered, has_unknown_keys }: EntityRestoreOutcome,
     ) -> Self {
         let all = messages.iter().filter_map(Pending::of);
         let (unknown, pending) = all.partition(|it| matches!(it.fate, Fate::Unknown | Fate::MaybeDropped));
@@ -183,7 +179,7 @@ impl Report {
 
 impl Pending {
     fn of(found: &Found) -> Option<Self> {
-        let message = DurableMessage::decode(&found.letter)?;
+        let message = DurableMessage::decode(&found.sent_message)?;
         let what = match found.location {
             MessageLocation::Dead => "dead letter",
             _ if is_effect(message.to) => "effect",

@@ -29,8 +29,6 @@ const PAGE_RECORDS: usize = 4096;
 pub(super) enum RecordScope {
     /// The state of one kind of worker, in one partition.
     Worker(Kind, PartitionId),
-    /// The entities and messages of one partition, in a consistent snapshot of a cluster with older nodes.
-    Messages(u64, PartitionId),
     /// The idempotency keys. Only a consistent snapshot has them.
     Keys,
     Config,
@@ -194,7 +192,7 @@ impl Page {
     pub(super) async fn read(node: &Node, subject: &RecordScope, after: Bytes) -> Result<Self> {
         if matches!(subject, RecordScope::Meta | RecordScope::Children) && node.names().table().awaits_copy()
         {
-            node.cuts().wait_for_directories(&node.cuts().places()).await?;
+            node.consistent_snapshots().wait_for_directories(&node.consistent_snapshots().places()).await?;
         }
 
         let mut page = Self::new(node, subject);
@@ -206,13 +204,7 @@ impl Page {
                 )?;
             }
             RecordScope::Keys => {
-                return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID"));
-            }
-            RecordScope::Messages(cut, partition) => {
-                page.push_parts(
-                    *partition,
-                    node.message_snapshots().read_consistent_snapshot(*cut, *partition, &after).await?,
-                )?;
+                return Err(Error::runtime_rejection("idempotency keys are read from a cut; pass cut=ID"));
             }
             // The whole configuration has at most 4 MiB.
             RecordScope::Config => {

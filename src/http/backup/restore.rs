@@ -11,7 +11,6 @@ use axum::http::{StatusCode, Uri};
 use serde::Serialize;
 use tumen_core::ConfigVersion;
 use tumen_core::cluster::backup::restore::{Note, Restore, Stage};
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::health::Reason;
 
 use crate::http::app::{AppState, no_snapshot};
@@ -61,20 +60,9 @@ pub(crate) async fn accept_missing(State(app): State<AppState>) -> Result<Status
 
 pub(crate) async fn restart(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     require_writing(&app, &uri)?;
-    require_consistent_snapshots(&app)?;
     let restarted = app.node.restores().restart_all(app.node.config().stop_deadline).await;
     restarted.map_err(|err| ErrorResponse::from(err).after_partial_change())?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-/// Checks that all members know the requests that came with cuts.
-pub(crate) fn require_consistent_snapshots(app: &AppState) -> Result<(), ErrorResponse> {
-    if app.node.cuts().are_possible() {
-        return Ok(());
-    }
-    let message =
-        "this step of a restore needs 0.1.12 on all nodes, and the present data format; upgrade first";
-    Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message))
 }
 
 pub(crate) async fn begin(
@@ -84,7 +72,6 @@ pub(crate) async fn begin(
     let order = json_body::read_order(&app, body).await?;
     let BeginRestore { backup, source, overwrite } = order.parse(r#"{"backup":"monday"}"#)?;
 
-    check_members(&app)?;
     // A lost partition cannot confirm the pause, which would then stop all others in vain.
     if let Some(lost) = app.node.admin().lost_partitions().into_iter().next() {
         return Err(crate::error::Error::Lost(lost.name).into());
@@ -199,20 +186,6 @@ fn superseded() -> ErrorResponse {
     let message =
         "another command has ended or continued this restore; `tumen status` shows whether one is unfinished";
     ErrorResponse::new(StatusCode::CONFLICT, "restore_superseded", message)
-}
-
-fn check_members(app: &AppState) -> Result<(), ErrorResponse> {
-    let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
-    let older = snapshot.members.iter().filter(|member| member.info.release() < Release::V0_1_2);
-    let older: Vec<&str> = older.map(|member| member.name().as_str()).collect();
-    if older.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "{} would run on half-restored data, because of a release before 0.1.2; upgrade all nodes first",
-        older.join(", ")
-    );
-    Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message))
 }
 
 /// Commits the next record, and waits until all primaries follow it.

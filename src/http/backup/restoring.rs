@@ -61,7 +61,7 @@ pub(super) fn parse_records<T: DeserializeOwned>(lines: &[u8]) -> Result<Vec<T>,
 fn unreadable(at: usize, reason: &InvalidBody) -> ErrorResponse {
     let message = format!("record {} cannot be read: {reason}", at + 1);
     match reason {
-        InvalidBody::Json(_) => Error::refused(message).into(),
+        InvalidBody::Json(_) => Error::runtime_rejection(message).into(),
         InvalidBody::Misspelt { .. } | InvalidBody::Within { .. } => ErrorResponse::bad_request(message),
     }
 }
@@ -111,14 +111,12 @@ pub(super) async fn restore(
                 .map_err(|reason| without_records(reason.into()))?;
             write_each(records, |record| restore_child(node, record, existing)).await
         }
-        RecordScope::Names | RecordScope::Keys | RecordScope::Worker(..) | RecordScope::Messages(..) => {
-            Err(without_records(
-                Error::refused(
-                    "names cannot be restored, because each belongs to the actor that registered it",
-                )
-                .into(),
-            ))
-        }
+        RecordScope::Names | RecordScope::Keys | RecordScope::Worker(..) => Err(without_records(
+            Error::runtime_rejection(
+                "names cannot be restored, because each belongs to the actor that registered it",
+            )
+            .into(),
+        )),
     }
 }
 
@@ -205,7 +203,7 @@ async fn restore_config(
 ) -> Result<(String, PresentValue, bool)> {
     let text = |bytes: &[u8]| {
         String::from_utf8(bytes.to_vec())
-            .map_err(|_| Error::refused("keys and values of the configuration must be UTF-8 text"))
+            .map_err(|_| Error::runtime_rejection("keys and values of the configuration must be UTF-8 text"))
     };
     let key = text(&record.key.0)?;
     let value = text(&record.value.0)?;
@@ -221,8 +219,9 @@ async fn restore_config(
 
     let written = must_write(&present, existing);
     if written {
-        serde_json::from_str::<serde::de::IgnoredAny>(&value)
-            .map_err(|err| Error::refused(format!("the value of {key} is not valid JSON: {err}")))?;
+        serde_json::from_str::<serde::de::IgnoredAny>(&value).map_err(|err| {
+            Error::runtime_rejection(format!("the value of {key} is not valid JSON: {err}"))
+        })?;
         let json = Json::new(&value).map_err(tumen_actors::node::ConfigFailure::from)?;
         let expected =
             if existing == Existing::Keep { ExpectedVersion::Nothing } else { ExpectedVersion::Anything };
@@ -273,8 +272,7 @@ async fn wait_for_ending_children(node: &Node, existing: Existing) -> Result<()>
         None => Ok(()),
         Some(child) => Err(Error::NotRunning(format!(
             "the child {child} is still ending, and could delete restored state; these records were not written; repeat the \
-             restore when it has ended"
-        ))),
+             restore when it has ended").into())),
     }
 }
 
@@ -318,9 +316,6 @@ async fn restore_child(
 
     let trees = node.names().trees();
     let link = record.link()?;
-    if link.is_some() {
-        trees.check_members().map_err(tree_error)?;
-    }
     let has_same_owner =
         || match (&link, node.names().table().tree_entry(&name).and_then(|it| it.record.link)) {
             (Some(link), Some(present)) => link.matches(&present),
@@ -334,7 +329,6 @@ async fn restore_child(
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
 
-    node.names().check_needs(&spec)?;
     if is_previous_form(node, &name, &spec.kind, false) {
         return Ok((text_of(name.as_bytes()), PresentValue::Same, false));
     }
@@ -351,7 +345,7 @@ async fn restore_child(
 
     let written = must_write(&present, existing);
     if written && matches!(present, PresentValue::Other) && node.name_client().child_info(&name).is_some() {
-        if has_same_owner() && node.names().is_upgraded() && node.names().table().has_state(&name) {
+        if has_same_owner() && node.names().table().has_state(&name) {
             node.names().respecify(&name, &spec, node.config().start_deadline).await?;
         } else {
             terminate_keeping_state(node, &name).await?;

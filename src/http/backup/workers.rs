@@ -80,11 +80,7 @@ impl Target<'_> {
         let written = selected.len() as u64;
         let backups = self.node.backups();
         let is_running = self.node.partition_client().check_not_restoring().is_ok();
-        if self.forgets_keys
-            && is_running
-            && self.kind.as_str() == WORKER_KIND
-            && backups.can_restore_entity()
-        {
+        if self.forgets_keys && is_running && self.kind.as_str() == WORKER_KIND {
             return self.replace_running_entities(&selected).await.map(|()| written);
         }
 

@@ -15,8 +15,8 @@ use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::query;
 use crate::json::{JsonRoute, Receiver};
+use crate::node::Node;
 use crate::node::membership::unavailability;
-use crate::node::{Address, Node};
 
 const CHOOSE_SHARD: &str = "choose one shard with ?shard_key=KEY or ?shard_index=NUMBER";
 
@@ -78,15 +78,8 @@ pub(crate) async fn call(
         node.shard_client().count_key(&name, key);
     }
     let shard = shard.map(|it| it.target);
-    let call =
-        |id| node.name_client().call_encoded(Recipient { name: &name, shard }, id, body.clone(), options);
-    let sender = node.message_sender();
-    match sender.message_address(route.message_name, encoding) {
-        Address { id, moved: None } => call(id).await,
-        Address { moved: Some(path), .. } => {
-            sender.try_paths(path, encoding, |_, id| call(id), |it| it.as_ref().ok()?.as_ref().err()).await
-        }
-    }
+    let id = node.message_sender().message_id(route.message_name, encoding);
+    node.name_client().call_encoded(Recipient { name: &name, shard }, id, body, options).await
 }
 
 fn has_kind(node: &Node, name: &Name, kind: &str) -> bool {

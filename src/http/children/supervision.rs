@@ -5,7 +5,6 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::Uri;
-use tumen_core::cluster::feature::Feature;
 
 use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
@@ -18,7 +17,7 @@ pub(crate) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
     let live = app.node.live_nodes();
     let snapshot = app.node.snapshot();
     let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
-    let silent = members.filter(|it| !it.info.has(Feature::Supervision) || !live.contains(it.name()));
+    let silent = members.filter(|it| !live.contains(it.name()));
     let unreported = silent.map(|it| it.name().clone()).collect();
     Json(TroubledActors { actors: app.node.admin().troubled_actors(), unreported })
 }

@@ -10,7 +10,6 @@ use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use serde::Serialize;
-use tumen_core::NodeName;
 use tumen_core::cluster::configuration::settings::{ClusterSetting, InvalidSetting};
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::replication::quorum_floor;
@@ -107,21 +106,17 @@ pub(crate) async fn lease(State(app): State<AppState>) -> Result<Json<shapes::Cl
         length_ms: millis(lease.length),
         reason: lease.reason.code().to_owned(),
         changing_to_ms: lease.changing_to.map(millis),
-        older_nodes: lease.older_nodes.iter().map(ToString::to_string).collect(),
+        older_nodes: Vec::new(),
         message: lease_message(&lease),
     }))
 }
 
 pub(crate) async fn arbiter(State(app): State<AppState>) -> Json<shapes::ClusterArbiter> {
-    Json(shapes::ClusterArbiter { parts_refused: app.node.runtime().arbiter_parts_refusal().await })
+    Json(shapes::ClusterArbiter { parts_refused: app.node.runtime().arbiter_parts_rejection().await })
 }
 
 fn lease_message(lease: &LeaseStatus) -> String {
     let length = lease.length.show();
-    if !lease.older_nodes.is_empty() {
-        let older: Vec<&str> = lease.older_nodes.iter().map(NodeName::as_str).collect();
-        return format!("{length}, fixed until tumen is upgraded on {}", older.join(", "));
-    }
     let reason = match lease.reason {
         LeaseReason::Automatic => "automatic",
         LeaseReason::Lengthened => {

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use tumen_core::cluster::deploys::format::{Format, SwitchStage, UPGRADE_COMMAND, older_members};
+use tumen_core::cluster::deploys::format::{Format, UPGRADE_COMMAND};
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
@@ -39,22 +39,9 @@ pub(crate) fn format_of(node: &Node) -> shapes::ClusterFormat {
             advice: None,
         };
     };
-    let older = if snapshot.has_tables() {
-        snapshot.members_before(Release::CURRENT)
-    } else {
-        older_members(&snapshot)
-    };
+    let older = snapshot.members_before(Release::CURRENT);
     let older_nodes: Vec<String> = older.iter().map(ToString::to_string).collect();
-    let advice = match snapshot.switch_stage() {
-        SwitchStage::Done => version_advice(&snapshot, &older_nodes),
-        SwitchStage::Closed => Some(format!("the switch to format {newest} is under way")),
-        SwitchStage::Open if older_nodes.is_empty() => Some(format!(
-            "run `{UPGRADE_COMMAND}` to switch to format {newest}; the cluster then can't go back to an older version of tumen"
-        )),
-        SwitchStage::Open => {
-            Some(format!("upgrade tumen on {}, then run `{UPGRADE_COMMAND}`", older_nodes.join(", ")))
-        }
-    };
+    let advice = version_advice(&snapshot, &older_nodes);
     let cluster_version = Some(snapshot.cluster_version().release.to_string());
     shapes::ClusterFormat {
         format: Some(snapshot.format().number()),

@@ -78,11 +78,11 @@ async fn page_with_replies(
     let lookup = lookup_with(&app.node, request.uri(), parameters)?;
 
     let mut found = lookup.request.found_rows().await.map_err(|err| for_client(err, &request))?;
-    let mut refused = 0;
+    let mut rejected = 0;
     let hook = request.extensions().get::<AdmittedByHook>().cloned();
     if let Some(hook) = hook {
         match hook.retain_admitted(&mut request, route, &mut found.rows).await {
-            Ok(count) => refused = count,
+            Ok(count) => rejected = count,
             Err(undecided) => return Ok(*undecided),
         }
     }
@@ -94,7 +94,7 @@ async fn page_with_replies(
         let Found { key, value } = lookup.read(&row)?;
         results.push(format!(r#"{{"key":{},"value":{value},{}}}"#, json!(key), reply_field(route, reply)));
     }
-    let page = format!(r#"{{"found":[{}],"next":{},"refused":{refused}}}"#, results.join(","), json!(next));
+    let page = format!(r#"{{"found":[{}],"next":{},"refused":{rejected}}}"#, results.join(","), json!(next));
     Ok(json_response(page.into()))
 }
 

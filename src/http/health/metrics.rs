@@ -116,7 +116,7 @@ fn put_queues(page: &mut Page, node: &Node) {
     let help = "Messages that were not sent because the queue for their node was full.";
     page.counter("tumen_send_queue_full_total", help, counts.overloaded);
     let help = "Connections to the cluster port that were refused, or closed because of invalid data or certificates.";
-    page.counter("tumen_connections_rejected_total", help, counts.refused + counts.hostile);
+    page.counter("tumen_connections_rejected_total", help, counts.rejected + counts.hostile);
     let tokio = tokio::runtime::Handle::current().metrics();
     page.gauge("tumen_tasks", "Tasks of the tokio runtime.", to_u64(tokio.num_alive_tasks()));
     page.gauge(
@@ -298,7 +298,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
         "Version of the newest snapshot that this node knows.",
         node.admin().current_epoch().0,
     );
-    let help = "Format of the cluster's data, or 0 without a snapshot. `tumen cluster upgrade` switches to the newest.";
+    let help = "Format of the cluster's data, or 0 without a snapshot.";
     page.gauge("tumen_data_format", help, snapshot.map_or(0, |snapshot| snapshot.format().number().into()));
     page.gauge(
         "tumen_data_format_newest",
@@ -437,7 +437,7 @@ fn put_merges(page: &mut Page, node: &Node) {
     let help = "Worker states from a former cluster that this node has sent to the primaries of its present cluster, by result.";
     page.family("tumen_states_brought_total", Kind::Counter, help);
     page.sample(&[("ending", "taken")], merged.transferred);
-    page.sample(&[("ending", "refused")], merged.refused);
+    page.sample(&[("ending", "refused")], merged.rejected);
     let help = "Worker states from former clusters that primaries on this node have received: merged, or dropped because they were unreadable or the worker panicked.";
     page.family("tumen_states_merged_total", Kind::Counter, help);
     page.sample(&[("ending", "merged")], merged.merged);
@@ -558,7 +558,7 @@ fn put_names(page: &mut Page, node: &Node) {
     let help = "Name directories whose primary is this node.";
     page.gauge("tumen_directories_led", help, to_u64(figures.directories));
     let help = "Requests that name directories on this node have rejected, such as claims and starts.";
-    page.counter("tumen_names_refused_total", help, figures.refused);
+    page.counter("tumen_names_refused_total", help, figures.rejected);
     let help = "Restarts of children that name directories on this node have ordered after a failure of the child or its node.";
     page.counter("tumen_child_restarts_total", help, figures.restarts);
 }

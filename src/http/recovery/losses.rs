@@ -29,7 +29,7 @@ pub(crate) async fn accept(
     id: Result<Path<String>, PathRejection>,
 ) -> Result<Json<LossReport>, ErrorResponse> {
     let partition = find(&app, id)?;
-    let given_up = app.node.admin().give_up(partition.id).await?;
+    let given_up = app.node.admin().abandon(partition.id).await?;
     let mut accepted = responses::loss_accepted(partition.name, &given_up.replicas);
     // A partition that gives up rows keeps its replicas, even if its primary has not reported them.
     accepted.empty &= given_up.rows.is_empty();

@@ -67,7 +67,7 @@ impl ErrorResponse {
 
     /// Creates the response to an error that one of the application's routes has returned. As with an `async` handler, only
     /// a rejection can say that nothing changed.
-    pub(crate) fn of_route(error: Error) -> Self {
+    pub(crate) fn of_future(error: Error) -> Self {
         let is_rejection = error.is_rejection();
         let mut response = Self::from(error);
         let shape = &mut response.body.error;
@@ -194,7 +194,8 @@ fn status_of(error: &Error) -> StatusCode {
             CallError::Rejected(_) => StatusCode::UNPROCESSABLE_ENTITY,
             // Clients repeat a 500, until the key expires and the call runs again.
             CallError::WorkerFailed(_) if error.is_reply_erased() => StatusCode::GONE,
-            CallError::WorkerFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            // A failure of the worker, or a new variant.
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
         },
         Error::Handler(_) => match error.code() {
             "rejected" => StatusCode::UNPROCESSABLE_ENTITY,
@@ -280,6 +281,10 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Bind { .. }
         | Error::Start(_)
         | Error::System { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+        // These enums may grow, so give each new variant its status above.
+        Error::Route(_) | Error::Refused(_) | Error::Name(_) | Error::ClusterConfig(_) => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
     }
 }
 
@@ -317,7 +322,7 @@ mod tests {
             ),
             (ConfigFailure::Refused(NotWritten::Full).into(), 507, "config_full", Some(false)),
             (ConfigFailure::Invalid(Invalid::ValueLen(1 << 20)).into(), 413, "too_large", Some(false)),
-            (NameFailure::StartFailed("no".into()).into(), 422, "start_failed", Some(false)),
+            (NameFailure::StartFailed("no".into()).into(), 422, "start_failed", None),
             (NameFailure::Ignored.into(), 422, "ignored", Some(false)),
             (NameFailure::StartTimeout.into(), 504, "start_timeout", Some(true)),
             (NameFailure::Refused(Refused::TooLong(1 << 20)).into(), 413, "too_large", Some(false)),

@@ -98,7 +98,7 @@ pub(crate) fn partition_detail(
 
     let state = match report {
         // This node is the primary, but may not answer clients without a lease.
-        Some(report) if view.is_cut_off() && report.state != PartitionState::Lost => "unserved",
+        Some(report) if view.is_isolated() && report.state != PartitionState::Lost => "unserved",
         Some(report) => state_name(report.state),
         None if partition.primary_node.is_none() => "unserved",
         None if replicated => "unknown",

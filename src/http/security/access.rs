@@ -305,7 +305,7 @@ pub fn with_identity<F: IntoFuture>(
 fn checked_identity(identity: &str) -> Result<Arc<str>> {
     let len = identity.len();
     if !(1..=IDENTITY_LEN_MAX).contains(&len) {
-        return Err(Error::refused(format!(
+        return Err(Error::runtime_rejection(format!(
             "an identity has 1 to {IDENTITY_LEN_MAX} bytes, not {len}; nothing changed"
         )));
     }
@@ -440,7 +440,7 @@ impl AccessRules {
 
     /// Returns the reason why the hook can't admit a request, if that is a lookup or a sent message which the application has
     /// not allowed.
-    pub(crate) fn refusal(&self, target: &Target) -> Option<String> {
+    pub(crate) fn rejection(&self, target: &Target) -> Option<String> {
         if target.lookup.is_some() && !self.allows_lookups {
             return Some("the application does not allow lookups; use a token, or allow them with Builder::allow_lookups".to_owned());
         }

@@ -67,7 +67,7 @@ pub(crate) async fn handle_and_audit(
 }
 
 /// Writes an audit line if an operator's command was rejected for its content.
-pub(crate) fn audit_refused(
+pub(crate) fn audit_denied(
     identity: ClientIdentity,
     required: &[Role],
     request: &Request,

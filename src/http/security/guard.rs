@@ -172,7 +172,7 @@ impl Guard {
 
         if let Err(rejection) = content::check(request) {
             let response = rejection.into_response();
-            audit_layer::audit_refused(client, required, request, &response);
+            audit_layer::audit_denied(client, required, request, &response);
             return Err(Box::new(response));
         }
         Ok(client)
@@ -328,14 +328,14 @@ pub(crate) async fn guard(
     }
     let client = match guard.admit(&mut request, required) {
         Ok(client) => client,
-        Err(refusal) => return *refusal,
+        Err(denial) => return *denial,
     };
 
     if let Some(operation) = parameters::with_unused_body(&request)
         && let Err(rejection) = Box::pin(parameters::check_unused_body(&mut request, operation)).await
     {
         let response = rejection.into_response();
-        audit_layer::audit_refused(client, required, &request, &response);
+        audit_layer::audit_denied(client, required, &request, &response);
         return response;
     }
     audit_layer::handle_and_audit(client, required, request, next).await

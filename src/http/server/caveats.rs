@@ -58,7 +58,7 @@ fn caveat(node: &Node, reads_names: bool) -> Option<&'static str> {
     let Some(known) = node.cluster().view() else { return Some("not_joined") };
     let view = known.view();
 
-    if view.is_cut_off() {
+    if view.is_isolated() {
         return Some(if node.runtime().is_paused_by_arbiter() { "arbiter_away" } else { "cut_off" });
     }
     if !view.snapshot().names(node.id()) {

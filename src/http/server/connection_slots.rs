@@ -45,14 +45,14 @@ pub(crate) struct Slots {
     permits: Arc<Semaphore>,
     /// The limit at the last new connection. It follows the limit of open files, which may change at any time.
     limit: AtomicUsize,
-    refused: Notify,
+    rejected: Notify,
 }
 
 /// The terms on which a request is served.
 pub(crate) enum ServingTerms {
     Free,
     Short(ShortRequest),
-    Refused,
+    Rejected,
 }
 
 /// A request that uses the reserve.
@@ -66,7 +66,7 @@ pub(crate) struct ShortRequest {
 impl Slots {
     pub(crate) fn new(limits: Limits) -> Self {
         let permits = Arc::new(Semaphore::new(limits.connections_max));
-        Self { limits, permits, limit: limits.connections_allowed().into(), refused: Notify::new() }
+        Self { limits, permits, limit: limits.connections_allowed().into(), rejected: Notify::new() }
     }
 
     pub(crate) fn take(&self) -> Option<OwnedSemaphorePermit> {
@@ -86,7 +86,7 @@ impl Slots {
         let is_timed = self.is_almost_full();
         let may_stream = !is_timed && OPERATOR_STREAMS.contains(&path);
         if !has_slot || (asks_for_stream(request) && !may_stream) {
-            return ServingTerms::Refused;
+            return ServingTerms::Rejected;
         }
 
         let is_get = request.method() == Method::GET;
@@ -94,7 +94,7 @@ impl Slots {
     }
 
     /// Records a rejection, and returns its response.
-    pub(crate) fn refuse(&self) -> ErrorResponse {
+    pub(crate) fn reject(&self) -> ErrorResponse {
         self.record_rejection();
         let message = format!(
             "too many connections: this node allows {} (http_connections), and keeps an eighth for short requests; use another node, or retry later",
@@ -104,17 +104,17 @@ impl Slots {
     }
 
     pub(crate) fn record_rejection(&self) {
-        self.refused.notify_one();
+        self.rejected.notify_one();
     }
 
     /// Reports the limit to the health check from each rejection until there is capacity again. It never returns.
     pub(crate) async fn report_to(self: Arc<Self>, health: Health) {
         loop {
-            self.refused.notified().await;
+            self.rejected.notified().await;
             health.report_http(Some(Reason::HttpConnectionsFull { limit: self.limit() as u64 }));
 
             sleep(REPORTED_FOR).await;
-            while self.refused.notified().now_or_never().is_some() || self.free() <= self.limit() / 8 {
+            while self.rejected.notified().now_or_never().is_some() || self.free() <= self.limit() / 8 {
                 sleep(REPORTED_FOR).await;
             }
             health.report_http(None);
@@ -160,13 +160,13 @@ impl ShortRequest {
             biased;
             response = route => response,
             // The end of any other request would leave its outcome unknown.
-            () = &mut needed, if self.is_timed && self.is_get => return self.slots.refuse().into_response(),
+            () = &mut needed, if self.is_timed && self.is_get => return self.slots.reject().into_response(),
         };
 
         let is_stream = response.status() == StatusCode::SWITCHING_PROTOCOLS
             || is_event_stream(response.headers().get(CONTENT_TYPE));
         if is_stream && !self.may_stream {
-            let rejection = self.slots.refuse();
+            let rejection = self.slots.reject();
             return if self.is_get { rejection } else { rejection.after_handler() }.into_response();
         }
         if !self.is_timed || HttpBody::size_hint(response.body()).exact().is_some() {

@@ -236,7 +236,7 @@ impl Acceptor {
             let short = match slots.admit(&request, has_slot) {
                 ServingTerms::Free => None,
                 ServingTerms::Short(short) => Some(short),
-                ServingTerms::Refused => return Either::Left(ready(Ok(slots.refuse().into_response()))),
+                ServingTerms::Rejected => return Either::Left(ready(Ok(slots.reject().into_response()))),
             };
 
             request.extensions_mut().insert(ConnectInfo(client));

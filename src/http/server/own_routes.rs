@@ -116,7 +116,7 @@ async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -
     }
     request.extensions_mut().insert(shared.node);
     request.extensions_mut().insert(shared.guard);
-    let mut response = changes::of_route(next.run(request)).await;
+    let mut response = changes::of_future(next.run(request)).await;
     if !is_event_stream(response.headers().get(CONTENT_TYPE)) {
         return response;
     }
@@ -153,6 +153,6 @@ impl<S: Sync> FromRequestParts<S> for Node {
 /// route has made no call or cast that may have changed something.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        ErrorResponse::of_route(self).into_response()
+        ErrorResponse::of_future(self).into_response()
     }
 }

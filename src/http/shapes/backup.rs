@@ -41,7 +41,7 @@ pub struct UnregisteredKinds {
 pub struct BackupKind {
     /// Name of the kind.
     pub kind: String,
-    /// `true` if the kind can be backed up, which means that the program implements `tumen::Backup` for it.
+    /// `true` if the kind can be backed up, which means that the program implements `tumen::worker::Backup` for it.
     pub backs_up: bool,
 }
 
@@ -71,7 +71,7 @@ pub struct Restored {
 /// Response to `POST /backup/cuts`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct BackupCut {
+pub struct ConsistentSnapshot {
     /// Id of the point-in-time copy that the backup reads. If the cluster has nodes of an older version, the
     /// id is `null` as long as no durable message was ever sent.
     pub cut: Option<u64>,

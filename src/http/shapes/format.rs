@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterFormat {
-    /// The data format that the cluster writes. tumen 0.1.0 writes format 1, 0.1.1 writes format 2, and 0.1.2
-    /// writes format 3 once the cluster has been switched to it. `null` before the first snapshot.
+    /// The data format that the cluster writes.   `null` before the first snapshot.
     pub format: Option<u32>,
     /// The newest format that the responding node supports.
     pub newest: u32,

@@ -81,13 +81,12 @@ pub struct FormerCopy {
 pub struct ClusterLease {
     /// Length of the lease that the leader grants, in milliseconds.
     pub length_ms: u64,
-    /// The [reason](crate::LeaseReason) for this length: `automatic`, `lengthened`, `set` or `inherited`.
+    /// The [reason](crate::admin::LeaseReason) for this length: `automatic`, `lengthened`, `set` or `inherited`.
     pub reason: String,
     /// The length that the lease will have after the change that is in progress. `null` if no change is in
     /// progress.
     pub changing_to_ms: Option<u64>,
-    /// The members whose version is too old to follow a change of the lease. The lease can't change while
-    /// there are any such members.
+    /// Always empty. The command of 0.1.14 requires the field.
     pub older_nodes: Vec<String>,
     /// A human-readable summary of the other fields.
     pub message: String,

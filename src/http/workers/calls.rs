@@ -31,7 +31,7 @@ use crate::http::requests::query;
 use crate::http::security::role::MayChange;
 use crate::json::{JsonRoute, Receiver};
 use crate::message::check_key;
-use crate::node::{Address, Forms, Payload, call_instead, is_unknown_type, with_message_name};
+use crate::node::{Payload, call_instead, is_unknown_type, with_message_name};
 use crate::text;
 
 pub(crate) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
@@ -76,10 +76,7 @@ async fn answer_on(
 
     let (json, permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json = text::decode(&json).map_err(|err| ErrorResponse::bad_request(format!("the message {err}")))?;
-    let encoding = match route.receiver {
-        Receiver::Worker | Receiver::Child => app.node.runtime().encoding(),
-        Receiver::EntityHandler | Receiver::EntityQuery => Encoding::Named,
-    };
+    let encoding = Encoding::Named;
     let body = route.read_message(json.as_bytes(), encoding).map_err(|err| {
         ErrorResponse::bad_request(format!(
             "the body is not a valid {:?}: {err}; GET /openapi.json describes it",
@@ -106,8 +103,7 @@ async fn answer_on(
     if let Some(keyed) = &mut keyed {
         keyed.source = Some(json.into_owned().into());
     }
-    let Address { id: message, moved } =
-        app.node.message_sender().message_address(route.message_name, encoding);
+    let message = app.node.message_sender().message_id(route.message_name, encoding);
 
     if let Some(delay) = delay {
         app.node.entity_client().check_entity(route.kind, &key)?;
@@ -154,7 +150,7 @@ async fn answer_on(
     }
 
     let mut last_event = None;
-    let (mut reply, encoding) = match Forms::of(keyed, moved) {
+    let (mut reply, encoding) = match keyed {
         None if message == QUERY && node.json().events.contains_key(route.kind) => {
             let router = node.runtime().router();
             let mut reply = router.call(key, QUERY_FOR_WATCH, body.clone(), options).await;
@@ -166,9 +162,9 @@ async fn answer_on(
             (reply, encoding)
         }
         None => (node.runtime().router().call_target(target, message, body, options, None).await, encoding),
-        Some(forms) => {
+        Some(keyed) => {
             node.message_sender()
-                .call_in_forms(target, Payload { id: message, body, encoding }, forms, options, None)
+                .call_keyed(target, Payload { id: message, body, encoding }, keyed, options, None)
                 .await
         }
     };

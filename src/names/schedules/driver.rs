@@ -405,7 +405,7 @@ impl Driver {
             Turn::Skipped => {
                 tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
             }
-            Turn::GivenUp => {
+            Turn::Abandoned => {
                 tracing::warn!(name = %self.child, %schedule, "scheduled run abandoned, none of its attempts succeeded");
             }
         }
@@ -462,7 +462,7 @@ impl Driver {
         match result.await {
             Ok(ScheduledRunOutcome::Replied(reply)) => self.handle_reply(run, &reply),
             Ok(ScheduledRunOutcome::Kept(reply)) => self.add_pending(run, reply),
-            // The handler did not begin, or the overseer has reported its interruption.
+            // The handler did not begin, or the watchdog has reported its interruption.
             Err(_) => {}
         }
     }

@@ -6,10 +6,13 @@ use tumen_core::names::Name;
 use tumen_core::names::children::schedules::Times;
 use tumen_core::wire::stable_hash;
 
-use crate::compat;
 #[cfg(feature = "cron")]
 use crate::timers::cron::{CronTimes, InvalidCron};
 use crate::timers::log::{RUNS_SHOWN, Remark, show_wait};
+
+/// Suffix of the stored text of a cron expression whose meaning once changed. Without it, a stored next run would count as
+/// that of other times.
+const CHANGED_MARK: &str = " (as of 0.1.8)";
 
 /// Shortest period and lateness. Each run costs two replicated writes.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
@@ -139,7 +142,7 @@ impl Schedule {
                     return Err(err.into());
                 }
                 if matches!(cron.remark(), Some(Remark::Changed(_))) {
-                    compat::cron::mark_changed(&mut text);
+                    text.push_str(CHANGED_MARK);
                 }
                 Ok(CheckedTimes { text, rule: Rule::Cron(Box::new(cron)), policy })
             }
@@ -202,7 +205,7 @@ enum Rule {
 impl CheckedTimes {
     /// Returns the times as the program wrote them.
     pub(super) fn as_written(&self) -> &str {
-        compat::cron::as_written(&self.text)
+        self.text.strip_suffix(CHANGED_MARK).unwrap_or(&self.text)
     }
 
     pub(super) const fn is_of_job(&self) -> bool {
@@ -276,7 +279,7 @@ impl ScheduledRun {
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
-    /// # async fn f(run: &tumen::names::ScheduledRun) -> Result<()> {
+    /// # async fn f(run: &tumen::tasks::ScheduledRun) -> Result<()> {
     /// let header = ("Idempotency-Key", run.id());
     /// # Ok(()) }
     /// ```
@@ -293,7 +296,7 @@ impl ScheduledRun {
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};
-    /// # async fn f(run: &tumen::names::ScheduledRun) -> Result<()> {
+    /// # async fn f(run: &tumen::tasks::ScheduledRun) -> Result<()> {
     /// let reported_day = run.due() - Duration::from_secs(86_400)..run.due();
     /// # Ok(()) }
     /// ```
@@ -305,5 +308,13 @@ impl ScheduledRun {
     /// the work.
     pub const fn attempt(&self) -> u32 {
         self.attempt
+    }
+}
+
+#[cfg(test)]
+mod pinned {
+    #[test]
+    fn the_stored_suffix_never_changes() {
+        assert_eq!(super::CHANGED_MARK, " (as of 0.1.8)");
     }
 }

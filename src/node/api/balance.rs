@@ -93,7 +93,7 @@ impl Admin<'_> {
     /// complete.
     ///
     /// # Errors
-    /// The child or the node doesn't exist, the node can't run the child, or a member has an older version.
+    /// The child or the node doesn't exist, or the node can't run the child.
     pub async fn move_child_to(self, name: impl AsRef<[u8]>, node: &NodeName) -> Result<()> {
         self.pin_child(Name::new(name)?, node).await
     }
@@ -105,8 +105,9 @@ impl Admin<'_> {
             return Err(Error::NotFound(format!("there is no child {name}")));
         }
         let mover = self.node.names().mover();
-        let has_to_move = (mover.check_pin(&snapshot, &name, to))
-            .map_err(|err| Error::refused(format!("the child {name} has not moved to {node}: {err}")))?;
+        let has_to_move = (mover.check_pin(&snapshot, &name, to)).map_err(|err| {
+            Error::runtime_rejection(format!("the child {name} has not moved to {node}: {err}"))
+        })?;
 
         let done = self.node.orders().change_pins(&|pins, _| pins.pin_child(name.as_bytes(), to)).await;
         audit::record_program_call(self.node.name(), &format!("move the child {name} to {node}"), &done);
@@ -124,8 +125,7 @@ impl Admin<'_> {
     /// doesn't wait for it to complete.
     ///
     /// # Errors
-    /// The partition or the node doesn't exist, the node can't serve it, the strategy is not `balanced`, or a member has an older
-    /// version.
+    /// The partition or the node doesn't exist, the node can't serve it, or the strategy is not `balanced`.
     pub async fn move_primary_to(self, partition: PartitionId, node: &NodeName) -> Result<()> {
         let snapshot = self.node.cluster().require_snapshot()?;
         let to = boot_of(&snapshot, node)?;
@@ -133,7 +133,7 @@ impl Admin<'_> {
             return Err(Error::NotFound(format!("{partition} is none of the application's partitions")));
         }
         pins::check_primary(&snapshot, node)
-            .map_err(|err| Error::refused(format!("{partition} has not moved to {node}: {err}")))?;
+            .map_err(|err| Error::runtime_rejection(format!("{partition} has not moved to {node}: {err}")))?;
 
         let orders = self.node.orders();
         let done =
@@ -150,7 +150,7 @@ impl Admin<'_> {
     /// everything again. Returns whether there were any pins.
     ///
     /// # Errors
-    /// The cluster has no majority, or a member has an older version.
+    /// The cluster has no majority.
     pub async fn unpin_all(self) -> Result<bool> {
         let done = self.node.orders().change_pins(&|pins, _| *pins = Pins::default()).await;
         audit::record_program_call(self.node.name(), "remove all pins", &done);
@@ -162,7 +162,7 @@ fn boot_of<'a>(snapshot: &'a Snapshot, node: &NodeName) -> Result<&'a NodeBoot> 
     let member = snapshot.member(node.as_str());
     let member = member.ok_or_else(|| Error::Refused(AskError::NoSuchNode(node.clone())))?;
     if member.status == Status::Leaving {
-        return Err(Error::refused(format!(
+        return Err(Error::runtime_rejection(format!(
             "{node} is drained or stopping, so it takes no children or partitions; choose another node, or run `tumen undrain {node}`"
         )));
     }

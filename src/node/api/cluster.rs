@@ -32,6 +32,7 @@ pub struct CreateOutcome {
 
 /// Result of [`Admin::rebalance_partitions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct RebalanceOutcome {
     /// Version of the current snapshot (partition assignment).
     pub version: Version,
@@ -136,7 +137,7 @@ impl Admin<'_> {
     pub fn set_seeds<S: AsRef<str>>(self, seeds: impl IntoIterator<Item = S>) -> Result<()> {
         let checked = seeds.into_iter().map(|seed| {
             let seed = seed.as_ref();
-            let wrong = |reason| Error::refused(format!("{seed:?} {reason}"));
+            let wrong = |reason| Error::runtime_rejection(format!("{seed:?} {reason}"));
             Address::parse(seed).map(|address| address.show()).map_err(wrong)
         });
         self.node.runtime().set_seeds(checked.collect::<Result<_>>()?);
@@ -176,7 +177,7 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// A majority of the voters is still working, or this node has too little information. See
-    /// [`NotRecovered`](crate::NotRecovered).
+    /// [`NotRecovered`](crate::admin::NotRecovered).
     pub async fn survey_recovery(self) -> Result<Survey> {
         Ok(self.node.runtime().survey().await?)
     }
@@ -187,12 +188,16 @@ impl Admin<'_> {
     ///
     /// With `stopped` you confirm that these members are stopped. It must contain all members in [`Survey::missing`].
     /// If one of them is still running, both generations acknowledge writes until they reconnect, and the writes of the
-    /// previous generation are then lost. With `gives_up`, the method recovers from this node even if another reachable
+    /// previous generation are then lost. With `accepts_loss`, the method recovers from this node even if another reachable
     /// node has newer data.
     ///
     /// # Errors
-    /// See [`NotRecovered`](crate::NotRecovered).
-    pub async fn recover_cluster(self, stopped: &BTreeSet<NodeName>, gives_up: bool) -> Result<Recovered> {
-        Ok(self.node.runtime().recover(stopped, gives_up).await?)
+    /// See [`NotRecovered`](crate::admin::NotRecovered).
+    pub async fn recover_cluster(
+        self,
+        stopped: &BTreeSet<NodeName>,
+        accepts_loss: bool,
+    ) -> Result<Recovered> {
+        Ok(self.node.runtime().recover(stopped, accepts_loss).await?)
     }
 }

@@ -60,7 +60,7 @@ impl Node {
     ) -> Result<FencingToken> {
         let key = Name::new(key)?;
         let json = serde_json::to_vec(value).map_err(|err| {
-            Error::refused(format!("the metadata for {key} cannot be converted to JSON: {err}"))
+            Error::runtime_rejection(format!("the metadata for {key} cannot be converted to JSON: {err}"))
         })?;
         let written = self.names().put_meta(&key, json.into(), self.config().call_deadline).await;
         let FencingToken(number) = written.explained(self.runtime())?;
@@ -81,7 +81,9 @@ impl Node {
             unavailability::check_name(self.runtime(), &key)?;
         }
         let decoded = meta.map(|meta| serde_json::from_slice(&meta.value)).transpose();
-        decoded.map_err(|err| Error::refused(format!("the metadata under {key} has a different type: {err}")))
+        decoded.map_err(|err| {
+            Error::runtime_rejection(format!("the metadata under {key} has a different type: {err}"))
+        })
     }
 
     /// Deletes the metadata under a key. Returns whether the key had a value.
@@ -204,7 +206,7 @@ impl ClusterConfig<'_> {
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
-    /// # use tumen::ConfigEvent;
+    /// # use tumen::cluster::ConfigEvent;
     /// # async fn follow(node: Node) -> Result<()> {
     /// let mut changes = node.cluster_config().watch("limits/");
     /// while let Some(event) = changes.next().await {

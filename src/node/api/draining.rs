@@ -43,7 +43,7 @@ impl Admin<'_> {
     /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have
     /// not taken over everything within 60 s. The drain continues.
     pub async fn drain_node(self, node: NodeName, leave: bool) -> Result<Version> {
-        if !self.node.orders().supports_node_orders(&node) {
+        if !self.node.orders().is_member(&node) {
             return self.node.orders().request_departure(node, leave).await;
         }
         self.begin_drain(&node, leave).await?;
@@ -70,10 +70,10 @@ impl Admin<'_> {
     /// # Errors
     /// No member has this name, or the cluster has no leader. Nothing changed.
     pub async fn begin_drain(self, node: &NodeName, leave: bool) -> Result<()> {
-        if !self.node.orders().supports_node_orders(node) {
+        if !self.node.orders().is_member(node) {
             let orders = self.node.orders().clone();
             let node = node.clone();
-            // A leader with an older version responds only after the drain is complete. It rejects an invalid request
+            // The leader may know the node. It responds only after the drain is complete, but rejects an invalid request
             // immediately.
             let request = task::spawn(async move { orders.request_departure(node, leave).await });
             return match tokio::time::timeout(Duration::from_secs(1), request).await {
@@ -111,7 +111,6 @@ impl Admin<'_> {
     /// # Errors
     /// No member has this name, the node has left or is stopping, or the cluster has no leader: nothing changed.
     pub async fn undrain_node(self, node: &NodeName) -> Result<bool> {
-        self.node.orders().check_node_orders_supported()?;
         let done = self.node.orders().undrain(node).await;
         audit::record_program_call(self.node.name(), &format!("undrain {node}"), &done);
         let changed = done?;
@@ -134,7 +133,6 @@ impl Admin<'_> {
     /// The weight is invalid, no member has this name, the node is unreachable, or the cluster has no leader.
     /// Nothing changed.
     pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
-        self.node.orders().check_node_orders_supported()?;
         if self
             .node
             .cluster()
@@ -142,7 +140,7 @@ impl Admin<'_> {
             .member(node.as_str())
             .is_some_and(|member| member.info.is_caller())
         {
-            return Err(Error::refused(format!(
+            return Err(Error::runtime_rejection(format!(
                 "{node} is a caller, which holds no partitions; nothing changed; start it without --caller"
             )));
         }

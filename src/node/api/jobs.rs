@@ -53,8 +53,8 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing was requested if the job doesn't exist, isn't scheduled, or is paused, held, stopped or no longer declared,
-    /// or if a member has an older version. After a timeout, the run may have been requested.
+    /// Nothing was requested if the job doesn't exist, isn't scheduled, or is paused, held, stopped or no longer declared.
+    /// After a timeout, the run may have been requested.
     pub async fn run_job(&self, name: impl AsRef<str>) -> Result<u64> {
         let name = Name::new(name.as_ref())?;
         let requested = self.request_run(&name).await;
@@ -100,7 +100,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing changed if the job doesn't exist, or if a member has an older version. After a timeout, retry the call.
+    /// Nothing changed if the job doesn't exist. After a timeout, retry the call.
     pub async fn pause_job(&self, name: impl AsRef<str>) -> Result<Job> {
         let name = Name::new(name.as_ref())?;
         let paused = self.set_paused(&name, true).await;
@@ -177,7 +177,7 @@ impl Admin<'_> {
             if !declarations.none_declares(name).await
                 || !declarations.none_declares(&shards::key_of(name)).await
             {
-                return Err(Error::refused(format!(
+                return Err(Error::runtime_rejection(format!(
                     "a member declares the job {name}, or does not respond; {changed}; deploy without the job first"
                 )));
             }
@@ -202,9 +202,6 @@ impl Admin<'_> {
             .catch_up(directory_of(name), node.config().call_deadline)
             .await
             .explained(node.runtime())?;
-        if let Some(obstacle) = jobs::upgrade_obstacle(node) {
-            return Err(Error::refused(format!("the job {name} was not changed: {obstacle}")));
-        }
 
         // A node that has only just become ready may not have created the record yet.
         if let Some(declared) = node.inquiries().declarations.job(name) {

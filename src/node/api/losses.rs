@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tumen_core::cluster::consensus::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotAbandoned;
@@ -66,7 +65,7 @@ impl Admin<'_> {
     /// cannot quarantine it, the cluster has no leader, or the partition has no primary that responds.
     /// [`Error::NoAnswer`]: the loss may still be accepted.
     pub async fn accept_loss(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
-        Ok(self.give_up(partition).await?.replicas)
+        Ok(self.abandon(partition).await?.replicas)
     }
 
     /// Clears the health reason `writes_maybe_lost`, and returns the partitions that it listed. This does not change
@@ -81,15 +80,14 @@ impl Admin<'_> {
     }
 
     /// As [`Admin::accept_loss`], and also returns the rows.
-    pub(crate) async fn give_up(self, partition: PartitionId) -> Result<AbandonedData> {
+    pub(crate) async fn abandon(self, partition: PartitionId) -> Result<AbandonedData> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
-        check_versions(&snapshot)?;
         // The leader is consulted first, so that no row is abandoned in a cluster without a majority.
-        let reason = match self.give_up_replicas(partition).await {
+        let reason = match self.abandon_replicas(partition).await {
             Err(Error::Refused(AskError::NotLost { why: reason, .. })) => reason,
             result => return result.map(|replicas| AbandonedData { replicas, rows: Vec::new() }),
         };
-        let rows = self.node.runtime().replication().give_up_rows(partition).await;
+        let rows = self.node.runtime().replication().abandon_rows(partition).await;
         let rows = rows_or_rejection(partition, rows, reason)?;
         let epoch = snapshot.epoch_of(partition).unwrap_or_default();
         let copies = self.node.cluster().report(partition).await.into_iter().flat_map(|report| report.copies);
@@ -105,7 +103,7 @@ impl Admin<'_> {
         Ok(AbandonedData { replicas, rows })
     }
 
-    async fn give_up_replicas(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
+    async fn abandon_replicas(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
         let deadline = Instant::now() + ACCEPT_WITHIN;
         loop {
             let within = deadline.saturating_duration_since(Instant::now());
@@ -129,7 +127,6 @@ impl Admin<'_> {
     pub async fn preview_loss(self, partition: PartitionId) -> Result<LossPreview> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         snapshot.assignment(partition).ok_or(AskError::NoSuchPartition(partition))?;
-        check_versions(&snapshot)?;
         self.node.cluster().check_majority()?;
 
         let (primary, _) = snapshot.primary_of(partition).ok_or(AskError::Unserved(partition))?;
@@ -183,13 +180,6 @@ impl Admin<'_> {
     }
 }
 
-/// Fails while an older node runs, because that node would overlook or overwrite replicas that don't count.
-fn check_versions(snapshot: &Snapshot) -> Result<()> {
-    let mut older = snapshot.members_without(Feature::Repairs);
-    older.retain(|node| snapshot.member(node.as_str()).is_some_and(|member| member.status.may_serve()));
-    if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
-}
-
 /// Returns the unreadable rows of a partition if there are any. `not_lost` is the reason why no replica is abandoned.
 fn rows_or_rejection(
     partition: PartitionId,
@@ -199,7 +189,7 @@ fn rows_or_rejection(
     let reason = match rows {
         Ok(rows) if !rows.is_empty() => return Ok(rows),
         Ok(_) => not_lost,
-        Err(RowsNotAbandoned::Refused(reason)) => format!("{not_lost}; {reason}"),
+        Err(RowsNotAbandoned::Rejected(reason)) => format!("{not_lost}; {reason}"),
         Err(error) => {
             tracing::warn!(%partition, %error, "unknown whether the unreadable rows were abandoned");
             return Err(Error::NoAnswer);

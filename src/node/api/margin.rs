@@ -20,7 +20,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// This node can't reach a leader, or the leader runs an older version.
+    /// This node can't reach a leader.
     pub async fn margin(self) -> Result<Margin> {
         self.node.inquiries().margins.margin().await
     }

@@ -4,20 +4,16 @@ use tumen_core::entities::messages::requests::{Backlog, MessageCommand};
 
 use super::admin::Admin;
 use crate::error::{Error, Result};
-use crate::node::handle::Node;
-use crate::node::messages::client::{
-    MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage, needs_release,
-};
+use crate::node::messages::client::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage};
 use tumen_core::ConfigVersion;
 use tumen_core::cluster::backup::restore::Note;
-use tumen_core::cluster::feature::Feature;
 
 impl Admin<'_> {
     /// Counts the durable messages that entities have [sent](crate::EntityContext::send) and that have not
     /// been handled yet.
     ///
     /// # Errors
-    /// A partition did not respond. See [`Node::call`].
+    /// A partition did not respond. See [`Node::call`](crate::Node::call).
     pub async fn message_backlog(&self) -> Result<MessageBacklog> {
         let all: Backlog = self.node.message_client().backlogs().await?.into_iter().sum();
         let age = all.age(self.node.runtime().lease_guard().clock().unix());
@@ -63,7 +59,7 @@ impl Admin<'_> {
     /// it skips the backoff before the next retry.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
+    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`](crate::Node::call).
     pub async fn retry_message(&self, id: &str) -> Result<()> {
         self.node.message_client().send_message_command(id, MessageCommand::Retry).await
     }
@@ -112,12 +108,9 @@ impl Admin<'_> {
     /// restore. Running attempts finish, and handlers can keep queueing effects until their backlogs are full.
     ///
     /// # Errors
-    /// A member runs a version that cannot pause effects, the cluster has no leader, or a partition has not confirmed
+    /// The cluster has no leader, or a partition has not confirmed
     /// the pause. Retry the call.
     pub async fn hold_effects(&self) -> Result<()> {
-        if !all_control_effects(self.node) {
-            return Err(needs_release());
-        }
         self.write_hold(&[(Note::ProjectionsReleased, false), (Note::EffectsHeld, true)]).await
     }
 
@@ -125,10 +118,8 @@ impl Admin<'_> {
     /// starts until you call [`Admin::release_effects`]. Calls and sent (durable) messages are still handled.
     ///
     /// # Errors
-    /// A member runs a version before 0.1.12. Otherwise, the errors are the same as for
-    /// [`Admin::hold_effects`].
+    /// As [`Admin::hold_effects`].
     pub async fn hold_all_work(&self) -> Result<()> {
-        self.check_all_hold_work()?;
         // The hold of effects comes last, because each log marks its version for later primaries.
         self.write_hold(&[
             (Note::ProjectionsReleased, false),
@@ -143,15 +134,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Admin::hold_all_work`].
     pub async fn release_projections(&self) -> Result<()> {
-        self.check_all_hold_work()?;
         self.write_hold(&[(Note::ProjectionsReleased, true)]).await
-    }
-
-    fn check_all_hold_work(&self) -> Result<()> {
-        if self.node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::Cuts)) {
-            return Ok(());
-        }
-        Err(Error::refused("this needs tumen 0.1.12 on all nodes; nothing changed; finish the upgrade first"))
     }
 
     /// Resumes the work that [`Self::hold_effects`] has paused.
@@ -186,9 +169,4 @@ impl Admin<'_> {
             ))
         })
     }
-}
-
-/// Returns whether every possible primary counts attempts, and obeys cancellations and holds.
-pub(crate) fn all_control_effects(node: &Node) -> bool {
-    node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::EffectControl))
 }

@@ -28,7 +28,7 @@ use crate::node::topics::subscription::Subscription;
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
-/// # use tumen::NameEvent;
+/// # use tumen::names::NameEvent;
 /// # async fn follow(node: Node) {
 /// let mut news = node.subscribe::<NameEvent>();
 /// while let Some(event) = news.next().await {

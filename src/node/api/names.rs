@@ -18,6 +18,7 @@ use crate::node::membership::unavailability::Explained;
 
 /// Number of children in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ChildCounts {
     /// Total number.
     pub children: usize,
@@ -84,7 +85,7 @@ impl Admin<'_> {
                 Ok(false) => Err(Error::failed(format!(
                     "the move of the shard {name} was ordered, but its name directory did not answer; see `tumen doctor`"
                 ))),
-                Err(err) => Err(Error::refused(format!("the shard {name} has not moved: {err}"))),
+                Err(err) => Err(Error::runtime_rejection(format!("the shard {name} has not moved: {err}"))),
             };
         }
 
@@ -143,7 +144,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// If the kind is invalid or unknown, a member runs an older version, or a restore is unfinished, nothing
+    /// If the kind is invalid or unknown, or a restore is unfinished, nothing
     /// changed. If a name directory (a shard of the registry) doesn't respond, some states may already have
     /// been deleted, so retry the call.
     pub async fn delete_kept_states(self, kind: &str, older_than: Duration) -> Result<usize> {

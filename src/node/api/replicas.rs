@@ -16,6 +16,7 @@ use crate::error::{Error, Result};
 
 /// Result of comparing the replicas of partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReplicaComparison {
     /// The results, by partition. Partitions without a primary are omitted.
     pub report: Report,
@@ -59,7 +60,7 @@ impl Admin<'_> {
     ///
     /// The partitions are compared one at a time, each at a single position in its log. Writes continue
     /// during the comparison. The hash covers the state as written by
-    /// [`Replicated::snapshot`](crate::Replicated::snapshot), and the record of the requests that were
+    /// [`Replicated::snapshot`](crate::worker::Replicated::snapshot), and the record of the requests that were
     /// executed. The comparison is meaningful only if equal states are always serialised in the same way.
     ///
     /// # Panics

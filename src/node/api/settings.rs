@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use tumen_actors::task;
+use tumen_core::Version;
 use tumen_core::cluster::configuration::settings::{ClusterSetting, Difference};
 use tumen_core::cluster::consensus::lease::{self, Origin};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
-use tumen_core::cluster::deploys::format::{Format, older_members};
+use tumen_core::cluster::deploys::format::Format;
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::deploys::version;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::replication::quorum_floor::{self, Floor};
-use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
 use crate::audit;
@@ -39,9 +38,6 @@ pub struct LeaseStatus {
     pub reason: LeaseReason,
     /// The length that the lease will have after the change that is in progress.
     pub changing_to: Option<Duration>,
-    /// The members, including stopped ones, whose version cannot follow a lease change. The lease can't change while
-    /// there are any.
-    pub older_nodes: Vec<NodeName>,
 }
 
 /// Why a cluster's lease has its length.
@@ -50,8 +46,8 @@ pub struct LeaseStatus {
 pub enum LeaseReason {
     /// The lease is automatic, and has its minimum length.
     Automatic,
-    /// The lease is automatic, and was lengthened because of slow round trips, slow disks, late renewals, a
-    /// large number of members, or nodes with an older version.
+    /// The lease is automatic, and was lengthened because of slow round trips, slow disks, late renewals, or a
+    /// large number of members.
     Lengthened,
     /// A user has set the length.
     Set,
@@ -98,8 +94,8 @@ impl Admin<'_> {
     ///   shows when all replicas count for quorums.
     ///
     /// # Errors
-    /// The value is invalid, a member runs an older version that doesn't support the change, a primary did
-    /// not stop serving in time, or the cluster has no leader. In these cases, nothing changed.
+    /// The value is invalid, a primary did not stop serving in time, or the cluster has no leader.
+    /// In these cases, nothing changed.
     ///
     /// After [`Error::NoAnswer`], the change may still be applied. It is safe to retry the call.
     pub async fn set_cluster_setting(self, setting: ClusterSetting) -> Result<SettingChanged> {
@@ -151,11 +147,6 @@ impl Admin<'_> {
         if let Some(replicas) = replicas {
             quorum_floor::validate(&snapshot, replicas).map_err(AskError::from)?;
         }
-        // An older primary keeps no floor. Lowering it must work during an upgrade too.
-        let older = snapshot.members_without(Feature::Repairs);
-        if replicas > Some(1) && !older.is_empty() {
-            return Err(AskError::OlderNodes(older).into());
-        }
         let changed = self.floor().setting() != replicas;
         self.node
             .runtime()
@@ -180,9 +171,8 @@ impl Admin<'_> {
             Origin::Set => LeaseReason::Set,
             Origin::Inherited => LeaseReason::Inherited,
         };
-        let older_nodes = snapshot.members_before(Release::V0_1_6);
-        let changing_to = (setting.is_changing() && older_nodes.is_empty()).then_some(setting.target);
-        Some(LeaseStatus { length: setting.length, reason, changing_to, older_nodes })
+        let changing_to = setting.is_changing().then_some(setting.target);
+        Some(LeaseStatus { length: setting.length, reason, changing_to })
     }
 
     /// Changes the [lease](crate::config::Config#structfield.lease) of the running cluster, and waits until the new
@@ -274,12 +264,8 @@ impl Admin<'_> {
 
 async fn request_upgrade(cluster: &ClusterClient) -> Result<UpgradeOutcome> {
     let snapshot = cluster.snapshot().ok_or(AskError::NoPlan)?;
-    // An older leader either can't read the request, or knows only the switch of formats.
-    let older = if snapshot.has_tables() {
-        snapshot.members_before(Release::CURRENT)
-    } else {
-        older_members(&snapshot)
-    };
+    // A leader of 0.1.14 would accept the request without raising the version.
+    let older = snapshot.members_before(Release::CURRENT);
     if !older.is_empty() {
         return Err(AskError::OlderNodes(older).into());
     }

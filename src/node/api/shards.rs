@@ -40,11 +40,10 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing changed if there is no such set, the count exceeds [`COUNT_MAX`], or a member has an older version. If the shards
+    /// Nothing changed if there is no such set, or the count exceeds [`COUNT_MAX`]. If the shards
     /// don't run within the start deadline, the cluster keeps trying.
     pub async fn resize(&self, set: impl AsRef<str>, count: u32) -> Result<ShardSet> {
         let set = Name::new(set.as_ref())?;
-        self.sets().check_keeps_state(&set, count)?;
         let resized = self.resize_set(&set, count).await;
         audit::record_program_call(self.node.name(), &format!("resize {set} to {count} shards"), &resized);
         resized
@@ -93,7 +92,9 @@ impl Admin<'_> {
         let set = Name::new(set.as_ref())?;
         let known = self.changeable(&set).await?;
         if known.record.is_resizing() {
-            return Err(Error::refused(format!("the set {set} is resizing; nothing changed; retry later")));
+            return Err(Error::runtime_rejection(format!(
+                "the set {set} is resizing; nothing changed; retry later"
+            )));
         }
 
         let indexes = self.sets().indexes_with_state(&set, known.record.wanted);
@@ -111,7 +112,7 @@ impl Admin<'_> {
         let set = Name::new(set.as_ref())?;
         let known = self.changeable(&set).await?;
         if !self.node.inquiries().declarations.none_declares(&known.key).await {
-            return Err(Error::refused(format!(
+            return Err(Error::runtime_rejection(format!(
                 "a member declares the set {set}, or does not answer; nothing changed; deploy without it first"
             )));
         }
@@ -133,13 +134,6 @@ impl Admin<'_> {
         let sets = self.sets();
         let trees = self.node.names().trees();
         let shards: Vec<Name> = indexes.iter().map(|index| name_of(set, *index)).collect();
-        if let Some(older) = trees.older_member()
-            && shards.iter().any(|shard| sets.table().has_state_below(shard))
-        {
-            return Err(Error::refused(format!(
-                "{older} can't delete the kept state of the children below {set}; nothing was deleted; upgrade it first"
-            )));
-        }
 
         let below: Vec<_> =
             sets.table().forest(|forest| shards.iter().map(|it| forest.all_below(it)).collect());
@@ -195,7 +189,7 @@ impl Admin<'_> {
         let sets = self.sets();
         self.node.partition_client().check_not_restoring()?;
         if let Some(reason) = sets.obstacle(set) {
-            return Err(Error::refused(format!("the set {set} was not changed: {reason}")));
+            return Err(Error::runtime_rejection(format!("the set {set} was not changed: {reason}")));
         }
 
         sets.catch_up(set, self.node.config().call_deadline).await?;

@@ -88,7 +88,7 @@ impl sealed::Source for AssignmentsUpdated {
 impl News for ClusterEvent {}
 
 impl sealed::Source for ClusterEvent {
-    /// Subscribes to future events, without those of names and children. [`NameEvent`](crate::NameEvent) contains these.
+    /// Subscribes to future events, without those of names and children. [`NameEvent`](crate::names::NameEvent) contains these.
     fn subscribe(node: &Node) -> Subscription<Self> {
         let listener = node.event_log().listen_after(node.event_log().newest());
         Subscription::new(stream::unfold((node.clone(), listener), |(node, mut listener)| async move {

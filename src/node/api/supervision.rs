@@ -12,7 +12,7 @@ use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::children::supervision::restart::ActorId;
 use crate::node::children::supervision::tree::{ClusterTree, NodeTree};
-use crate::node::children::supervision::troubled::TroubledActor;
+use crate::node::children::supervision::unhealthy::TroubledActor;
 use crate::node::membership::unavailability;
 use crate::reports::top::{ClusterTop, TopQuery};
 
@@ -56,8 +56,7 @@ impl Admin<'_> {
     }
 
     /// Returns the unhealthy actors of the whole cluster, without waiting. Each node reports up to 128 actors, and
-    /// picks those of each kind that have been unhealthy the longest. Reports are up to 4 s old, and a node with an
-    /// older version may not report any.
+    /// picks those of each kind that have been unhealthy the longest. Reports are up to 4 s old.
     pub fn troubled_actors(self) -> Vec<TroubledActor> {
         TroubledActor::all(self.node.runtime())
     }

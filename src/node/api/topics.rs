@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tumen_actors::task;
 use tumen_actors::topics::PublishAcks;
 use tumen_core::cluster::topics::{self, Overflow};
+use tumen_core::encoding::Encoding;
 use tumen_core::topics::{PublishReport, TopicInfo};
 
 use super::admin::Admin;
@@ -45,7 +46,7 @@ pub struct DeliveryPermit {
 
 impl Node {
     /// Returns the topic with this name, for values of type `T`. The name must be 1 to
-    /// [`TOPIC_NAME_LEN_MAX`](crate::node::TOPIC_NAME_LEN_MAX) bytes long.
+    /// [`TOPIC_NAME_LEN_MAX`](crate::topics::TOPIC_NAME_LEN_MAX) bytes long.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -117,8 +118,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     }
 
     fn encode(&self, value: &T) -> Result<Bytes> {
-        let runtime = self.node.runtime();
-        Ok(topic_traces::wrap(runtime, encode_value(value, runtime.encoding())?))
+        Ok(topic_traces::wrap(encode_value(value, Encoding::Named)?))
     }
 
     fn publish_value(
@@ -126,9 +126,8 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         value: &T,
         retain: bool,
     ) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
-        // A retained value outlives its trace, and may reach a node that is rolled back later.
-        let written =
-            if retain { encode_value(value, self.node.runtime().encoding()) } else { self.encode(value) };
+        // A retained value outlives its trace.
+        let written = if retain { encode_value(value, Encoding::Named) } else { self.encode(value) };
         let node = self.node.clone();
         let name = self.name.clone();
         async move {

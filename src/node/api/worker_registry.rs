@@ -55,8 +55,7 @@ impl Admin<'_> {
     /// running within 1 s.
     ///
     /// # Errors
-    /// The partition doesn't exist, or its primary doesn't respond or runs an older version of tumen. Nothing
-    /// changed.
+    /// The partition doesn't exist, or its primary doesn't respond. Nothing changed.
     pub async fn registered_workers(self, partition: PartitionId) -> Result<Vec<WorkerRegistration>> {
         self.node.partition_client().check_partition(partition)?;
         match self.node.runtime().router().running_workers(partition, LOOKUP_WITHIN).await {

@@ -1,5 +1,5 @@
-//! Takes and reads a [consistent snapshot](tumen_core::backup), called a *cut* in the code: all data of the cluster
-//! at one moment. This node sends each [`Step`] to every *place*, which is a partition or a name directory:
+//! Takes and reads a [consistent snapshot](tumen_core::backup): all data of the cluster
+//! at one moment. This node sends each [`Step`] to every partition and name directory:
 //!
 //! 1. `Hold` pauses commits. While all places are paused, this node reads the configuration.
 //! 2. `Release` resumes commits, and each primary begins to copy its state.
@@ -18,9 +18,8 @@ use tokio::time::{sleep, timeout};
 use tumen_actors::clock::random_u64;
 use tumen_actors::codec;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_core::backup::{CUT, DIRECTORY_KIND, DirectoryPage, DirectoryQuery, Section, Step};
+use tumen_core::backup::{CONSISTENT_SNAPSHOT, DIRECTORY_KIND, DirectoryPage, DirectoryQuery, Section, Step};
 use tumen_core::cluster::backup::restore::Note;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::messages::Number;
 use tumen_core::entities::messages::requests::MessageSnapshotPage;
@@ -42,21 +41,16 @@ const CONCURRENCY: usize = 4096;
 const HOLD_DIVISORS: [u32; 4] = [10, 5, 2, 2];
 
 /// Takes, reads and frees consistent snapshots.
-pub(crate) struct Cuts {
+pub(crate) struct ConsistentSnapshots {
     partitions: PartitionClient,
     restores: Restores,
     /// False if the program has no replicated kind, so that only directories have a log.
     has_kinds: bool,
 }
 
-impl Cuts {
+impl ConsistentSnapshots {
     pub(crate) fn new(partitions: PartitionClient, has_kinds: bool) -> Self {
         Self { restores: Restores::new(partitions.clone()), partitions, has_kinds }
-    }
-
-    /// Returns whether all members can take part in a consistent snapshot.
-    pub(crate) fn are_possible(&self) -> bool {
-        self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::Cuts))
     }
 
     /// The partitions and directories that have data and are not lost.
@@ -78,10 +72,10 @@ impl Cuts {
             self.wait_for_directories(places).await?;
 
             // JavaScript reads a number of 53 bits exactly.
-            let cut = random_u64() >> 11;
+            let snapshot_id = random_u64() >> 11;
             let within = self.partitions.call_options().within / attempts.next().unwrap_or(2);
-            let Err(err) = self.try_take(cut, places, within).await else { return Ok(cut) };
-            self.end(cut).await;
+            let Err(err) = self.try_take(snapshot_id, places, within).await else { return Ok(snapshot_id) };
+            self.end(snapshot_id).await;
             if attempts.peek().is_none() || !is_worth_repeating(&err) {
                 return Err(err);
             }
@@ -101,14 +95,14 @@ impl Cuts {
         self.ask_all(&directories, |id| async move { Ok(names.catch_up(id, within).await?) }).await.map(drop)
     }
 
-    async fn try_take(&self, cut: u64, places: &[PartitionId], within: Duration) -> Result<()> {
-        let held = timeout(within, self.hold(cut, places, within)).await;
+    async fn try_take(&self, snapshot_id: u64, places: &[PartitionId], within: Duration) -> Result<()> {
+        let held = timeout(within, self.hold(snapshot_id, places, within)).await;
         let configuration =
             held.map_err(|_| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))??;
-        self.ask_all(places, |place| self.step(cut, place, Step::Release)).await?;
+        self.ask_all(places, |place| self.step(snapshot_id, place, Step::Release)).await?;
 
         let marks = self
-            .ask_all(places, |place| self.read::<BTreeMap<u32, Number>>(cut, place, Step::Collect))
+            .ask_all(places, |place| self.read::<BTreeMap<u32, Number>>(snapshot_id, place, Step::Collect))
             .await?;
         let mut accepted = BTreeMap::<PartitionId, BTreeMap<u32, Number>>::new();
         for (receiver, marks) in places.iter().zip(marks) {
@@ -121,7 +115,7 @@ impl Cuts {
             let accepted = accepted.get(&place).cloned().unwrap_or_default();
             let configuration =
                 if place.group == GroupId::Names { configuration.clone() } else { Vec::new() };
-            self.step(cut, place, Step::Complete { accepted, configuration })
+            self.step(snapshot_id, place, Step::Complete { accepted, configuration })
         };
         self.ask_all(places, complete).await.map(drop)
     }
@@ -129,12 +123,12 @@ impl Cuts {
     /// Holds all partitions, and returns the configuration of that moment.
     async fn hold(
         &self,
-        cut: u64,
+        snapshot_id: u64,
         places: &[PartitionId],
         within: Duration,
     ) -> Result<Vec<(String, String)>> {
         let runtime = self.partitions.runtime();
-        self.ask_all(places, |place| self.tell(cut, place, &Step::Hold { within }, within)).await?;
+        self.ask_all(places, |place| self.tell(snapshot_id, place, &Step::Hold { within }, within)).await?;
 
         // The configuration is brought up to date only now, because a change that was acknowledged before the last
         // partition paused may have caused a write in the snapshot.
@@ -150,19 +144,19 @@ impl Cuts {
     }
 
     /// Keeps the copies of a consistent snapshot for five more minutes.
-    pub(crate) async fn keep(&self, cut: u64) {
-        self.tell_everywhere(cut, &Step::Keep).await;
+    pub(crate) async fn keep(&self, snapshot_id: u64) {
+        self.tell_everywhere(snapshot_id, &Step::Keep).await;
     }
 
     /// Frees the copies of a consistent snapshot. The copies on primaries that don't respond expire.
-    pub(crate) async fn end(&self, cut: u64) {
-        self.tell_everywhere(cut, &Step::End).await;
+    pub(crate) async fn end(&self, snapshot_id: u64) {
+        self.tell_everywhere(snapshot_id, &Step::End).await;
     }
 
     /// As [`Backups::read_parts`](super::worker_state::Backups::read_parts).
     pub(crate) async fn read_parts(
         &self,
-        cut: u64,
+        snapshot_id: u64,
         kind: &Kind,
         partition: PartitionId,
         after: Bytes,
@@ -170,12 +164,12 @@ impl Cuts {
     ) -> Result<Parts> {
         if kind.as_str() != WORKER_KIND {
             let section = Section::State(read_id(kind.as_str()), parts_request(after, len_max)?);
-            return page_of_reply(kind, &self.step(cut, partition, Step::Read(section)).await?);
+            return page_of_reply(kind, &self.step(snapshot_id, partition, Step::Read(section)).await?);
         }
 
         let from = after[..].try_into().map_or(0, u64::from_le_bytes);
         let MessageSnapshotPage { parts, more } =
-            self.read(cut, partition, Step::Read(Section::Entities(from))).await?;
+            self.read(snapshot_id, partition, Step::Read(Section::Entities(from))).await?;
         let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
         entity_parts(parts, next)
     }
@@ -183,26 +177,30 @@ impl Cuts {
     /// Reads a partition's next idempotency keys, after this many.
     pub(crate) async fn read_keys(
         &self,
-        cut: u64,
+        snapshot_id: u64,
         partition: PartitionId,
         from: u64,
     ) -> Result<Vec<CopiedKey>> {
-        self.read(cut, partition, Step::Read(Section::Keys(from))).await
+        self.read(snapshot_id, partition, Step::Read(Section::Keys(from))).await
     }
 
     pub(crate) async fn read_directory(
         &self,
-        cut: u64,
+        snapshot_id: u64,
         directory: PartitionId,
         query: &DirectoryQuery,
     ) -> Result<DirectoryPage> {
-        self.read(cut, directory, Step::Read(Section::State(read_id(DIRECTORY_KIND), codec::encode(query))))
-            .await
+        self.read(
+            snapshot_id,
+            directory,
+            Step::Read(Section::State(read_id(DIRECTORY_KIND), codec::encode(query))),
+        )
+        .await
     }
 
-    pub(crate) async fn read_configuration(&self, cut: u64) -> Result<Vec<(String, String)>> {
+    pub(crate) async fn read_configuration(&self, snapshot_id: u64) -> Result<Vec<(String, String)>> {
         match self.places().into_iter().find(|place| place.group == GroupId::Names) {
-            Some(directory) => self.read(cut, directory, Step::Read(Section::Configuration)).await,
+            Some(directory) => self.read(snapshot_id, directory, Step::Read(Section::Configuration)).await,
             // All directories are lost, so the backup is incomplete anyway.
             None => Ok(self.present_configuration()),
         }
@@ -217,32 +215,43 @@ impl Cuts {
         stream::iter(asked).buffered(CONCURRENCY).try_collect().await
     }
 
-    async fn read<T: DeserializeOwned>(&self, cut: u64, place: PartitionId, step: Step) -> Result<T> {
-        let reply = self.step(cut, place, step).await?;
+    async fn read<T: DeserializeOwned>(&self, snapshot_id: u64, place: PartitionId, step: Step) -> Result<T> {
+        let reply = self.step(snapshot_id, place, step).await?;
         codec::decode(&reply, reply.len()).map_err(Error::failed)
     }
 
-    async fn step(&self, cut: u64, place: PartitionId, step: Step) -> Result<Bytes> {
-        Ok(self.partitions.call_until_served("its data", place, CUT, codec::encode(&(cut, step))).await?.0)
+    async fn step(&self, snapshot_id: u64, place: PartitionId, step: Step) -> Result<Bytes> {
+        Ok(self
+            .partitions
+            .call_until_served("its data", place, CONSISTENT_SNAPSHOT, codec::encode(&(snapshot_id, step)))
+            .await?
+            .0)
     }
 
     /// Sends a step without waiting for a failover.
     fn tell(
         &self,
-        cut: u64,
+        snapshot_id: u64,
         place: PartitionId,
         step: &Step,
         within: Duration,
     ) -> impl Future<Output = Result<Bytes>> + use<'_> {
-        let body = codec::encode(&(cut, step));
+        let body = codec::encode(&(snapshot_id, step));
         let options = CallOptions { idempotent: true, within, ..CallOptions::default() };
-        async move { Ok(self.partitions.runtime().router().call_partition(place, CUT, body, options).await?) }
+        async move {
+            Ok(self
+                .partitions
+                .runtime()
+                .router()
+                .call_partition(place, CONSISTENT_SNAPSHOT, body, options)
+                .await?)
+        }
     }
 
-    async fn tell_everywhere(&self, cut: u64, step: &Step) {
+    async fn tell_everywhere(&self, snapshot_id: u64, step: &Step) {
         let within = self.partitions.call_options().within;
         let told: Vec<_> =
-            self.places().into_iter().map(|place| self.tell(cut, place, step, within)).collect();
+            self.places().into_iter().map(|place| self.tell(snapshot_id, place, step, within)).collect();
         stream::iter(told).buffer_unordered(CONCURRENCY).count().await;
     }
 }

@@ -62,19 +62,19 @@ impl EntityCopies {
                 }
                 match read_part(part)? {
                     ExportPart::Record(record) => found = Some(record),
-                    ExportPart::Letter { .. } => return Err(Error::refused(UNREADABLE)),
+                    ExportPart::SentMessage { .. } => return Err(Error::runtime_rejection(UNREADABLE)),
                     ExportPart::Items { change, .. } => {
                         len += change.len();
                         let read = collections::decode_items(change, |id, item| {
                             items.entry(id).or_default().extend([item]);
                         });
-                        read.ok_or_else(|| Error::refused(UNREADABLE))?;
+                        read.ok_or_else(|| Error::runtime_rejection(UNREADABLE))?;
                     }
                 }
             }
 
             if len > len_max {
-                return Err(Error::refused(format!(
+                return Err(Error::runtime_rejection(format!(
                     "the collections of {:?} have more than {len_max} bytes; read them with a query, or export the entity",
                     record.id()
                 )));
@@ -94,21 +94,21 @@ impl EntityCopies {
     ) -> Result<Parts> {
         let after: Cursor = match after {
             [] => Cursor::default(),
-            bytes => decode(bytes, Encoding::Positional).map_err(Error::refused)?,
+            bytes => decode(bytes, Encoding::Positional).map_err(Error::runtime_rejection)?,
         };
-        let page = match self.page_without_collections(partition, &after, len_max).await? {
-            Some(page) => page,
-            None => self.export_page(partition, &Export { only: None, after, len_max }).await?,
-        };
-        let next =
-            page.next.map(|next| encode(&next, Encoding::Positional)).transpose().map_err(Error::refused)?;
+        let page = self.export_page(partition, &Export { only: None, after, len_max }).await?;
+        let next = page
+            .next
+            .map(|next| encode(&next, Encoding::Positional))
+            .transpose()
+            .map_err(Error::runtime_rejection)?;
         entity_parts(page.parts, next)
     }
 
     async fn export_page(&self, partition: PartitionId, export: &Export) -> Result<ExportPage> {
-        let body = encode(export, Encoding::Positional).map_err(Error::refused)?;
+        let body = encode(export, Encoding::Positional).map_err(Error::runtime_rejection)?;
         let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, EXPORT, body).await?;
-        decode(&reply, Encoding::Positional).map_err(Error::refused)
+        decode(&reply, Encoding::Positional).map_err(Error::runtime_rejection)
     }
 }
 
@@ -125,9 +125,9 @@ pub(crate) fn entity_parts(exported: Vec<Bytes>, next: Option<Bytes>) -> Result<
 }
 
 pub(crate) fn read_part(bytes: &[u8]) -> Result<ExportPart<'_>> {
-    ExportPart::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
+    ExportPart::decode(bytes).ok_or_else(|| Error::runtime_rejection(UNREADABLE))
 }
 
 pub(crate) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
-    EntityRecord::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
+    EntityRecord::decode(bytes).ok_or_else(|| Error::runtime_rejection(UNREADABLE))
 }

@@ -40,7 +40,7 @@ pub(crate) struct Request {
     pub(crate) items: Vec<Bytes>,
     /// `None`: the entity keeps its idempotency keys.
     pub(crate) keys: Option<Vec<CopiedKey>>,
-    pub(crate) letters: Vec<Found>,
+    pub(crate) sent_messages: Vec<Found>,
     pub(crate) is_check: bool,
     /// `None`: the restore changes nothing if rolled-back messages may be waiting.
     pub(crate) choice: Option<Choice>,
@@ -66,7 +66,7 @@ pub(crate) enum Restored {
 
 pub(crate) struct EntityRestoreOutcome {
     /// The entity's letters in the cluster, and those that only the backup has.
-    pub(crate) letters: Vec<Found>,
+    pub(crate) sent_messages: Vec<Found>,
     pub(crate) schedules: Vec<OverdueSchedule>,
     /// The partitions whose letters are not all listed.
     pub(crate) unanswered: Vec<PartitionId>,
@@ -168,8 +168,9 @@ impl Restorer {
         if request.choice == Some(Choice::Drop) && !request.is_check {
             self.drop_rolled_back(&mut messages).await;
         }
-        messages.extend(self.backup.missing_from(&request.letters, &messages, unanswered.is_empty()));
-        let outcome = EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys };
+        messages.extend(self.backup.missing_from(&request.sent_messages, &messages, unanswered.is_empty()));
+        let outcome =
+            EntityRestoreOutcome { sent_messages: messages, schedules, unanswered, has_unknown_keys };
         Ok(Some(Restored::Done(outcome)))
     }
 

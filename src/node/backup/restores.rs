@@ -10,7 +10,6 @@ use tumen_core::backoff::Backoff;
 use tumen_core::backup::RENEW;
 use tumen_core::cluster::backup::restore::{Confirm, Note, Restore};
 use tumen_core::cluster::configuration::Json;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::{Claim, FencingToken, Name};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{ConfigVersion, Epoch, PartitionId};
@@ -70,11 +69,8 @@ impl Restores {
     /// Waits until the primaries of all partitions follow this version of the configuration.
     pub(crate) async fn confirm_everywhere(&self, version: ConfigVersion) -> Result<()> {
         let mut places = self.partitions.of_users();
-        // The directories' primaries reject the saves of children during a restore. Primaries with an older version
-        // don't.
-        if self.partitions.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::Cuts)) {
-            places.extend(self.partitions.directories());
-        }
+        // The directories' primaries reject the saves of children during a restore.
+        places.extend(self.partitions.directories());
         self.confirm_in(&places, version).await
     }
 
@@ -101,16 +97,8 @@ impl Restores {
         Ok(self.partitions.runtime().write_note(note, text.map(Note::value), within).await?)
     }
 
-    /// Sets the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY) to the present time, if all members know it.
+    /// Sets the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY) to the present time.
     pub(crate) async fn raise_number_floor(&self) -> Result<()> {
-        if !self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::SafeRestores))
-        {
-            tracing::warn!(
-                "ETags and versions of the backup's cluster may match again, because the upgrade is unfinished"
-            );
-            return Ok(());
-        }
-
         let runtime = self.partitions.runtime();
         let floor = runtime.lease_guard().clock().unix().0.saturating_mul(1000);
         let value = Json::new(&floor.to_string()).map_err(Error::failed)?;

@@ -9,7 +9,6 @@ use tumen_actors::{codec, task};
 use tumen_core::backup::{KEYS, KeyOrder};
 use tumen_core::cluster::backup::restore::{Clear, UNREGISTERED};
 use tumen_core::cluster::deploys::programs::{PartitionKind, Programs};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::requests::RESTORE;
@@ -97,7 +96,6 @@ impl Backups {
         let mut by_node = BTreeMap::new();
         for (partition, assignment) in (0..).map(PartitionId::user).zip(&snapshot.users().assignments) {
             if let Some(primary) = snapshot.primary(assignment)
-                && primary.info.has(Feature::Repairs)
                 && !lost.contains_key(&partition)
             {
                 by_node.insert(primary.name().clone(), partition);
@@ -203,11 +201,6 @@ impl Backups {
         }
         self.change_keys(owners.into_iter().map(|(partition, owners)| (partition, KeyOrder::Forget(owners))))
             .await
-    }
-
-    /// Returns whether all members have [`Feature::LetterIdentities`], and the data format that it needs.
-    pub(crate) fn can_restore_entity(&self) -> bool {
-        self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::LetterIdentities))
     }
 
     /// Carries out orders about the idempotency keys of partitions.

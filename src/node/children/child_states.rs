@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tumen_actors::supervision::Reported;
 use tumen_actors::{maintenance_timer, task};
-use tumen_core::names::children::ending::{self, Cause, Note, Register};
+use tumen_core::names::children::ending::{Cause, Note, Register};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{Name, directory_of};
 use tumen_core::supervision::{ActorName, Role, Trouble};
@@ -65,14 +65,11 @@ impl ChildState {
 pub(crate) async fn delete_kept(node: &Node, kind: &Kind, older_than: Duration) -> Result<usize> {
     unavailability::check_all_names(node.runtime())?;
     let names = node.names();
-    if let Some(older) = names.trees().older_member() {
-        return Err(Error::refused(format!(
-            "no state was deleted, because {older} runs an older version; retry after the upgrade"
-        )));
-    }
     // A restore brings the states before their children.
     if node.runtime().lease_guard().restore_pause().blocks_timers() {
-        return Err(Error::refused("no state was deleted, because a restore is unfinished; retry after it"));
+        return Err(Error::runtime_rejection(
+            "no state was deleted, because a restore is unfinished; retry after it",
+        ));
     }
 
     let now = node.runtime().lease_guard().clock().unix();
@@ -128,10 +125,6 @@ pub(crate) async fn report_to_health(node: Node) {
 
         let mut before = std::mem::take(&mut reported);
         let Some(snapshot) = node.snapshot() else { continue };
-        // An older node drops a whole report if it doesn't know one of the problems in it.
-        if ending::older_member(&snapshot).is_some() {
-            continue;
-        }
 
         for note in node.names().table().notes(Register::Dropped) {
             if snapshot.primary_of(directory_of(&note.child)).is_some_and(|(primary, _)| primary == node.id())

@@ -1,5 +1,7 @@
 //! The singletons that the members declare. Those of a boot never change, so a node keeps each answer.
 
+mod hashes;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
@@ -10,15 +12,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_actors::crashes::program_id;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::JobForm;
 use tumen_core::names::children::shards;
 use tumen_core::names::{Name, Specification};
 use tumen_core::wire::stable_hash;
 use tumen_core::{Kind, NodeBoot};
 
+use self::hashes::{hash_of, hash_of_set};
 use super::shards::DeclaredSet;
-use crate::compat::declarations::{hash_of, hash_of_set};
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::PeerQuery;
@@ -206,11 +207,11 @@ impl Declarations {
         members.iter().all(|member| member.hash_of(name).is_none())
     }
 
-    /// Returns the declarations of the members that serve. `None` if a member is silent or older, or this node is
+    /// Returns the declarations of the members that serve. `None` if a member is silent, or this node is
     /// isolated.
     async fn of_members(&self) -> Option<Vec<Arc<Declared>>> {
         let snapshot = self.cluster.snapshot()?;
-        if !snapshot.all_have(Feature::Singletons) || !self.cluster.runtime().lease_guard().is_open() {
+        if !self.cluster.runtime().lease_guard().is_open() {
             return None;
         }
         self.others.lock().retain(|boot, _| snapshot.names(boot));

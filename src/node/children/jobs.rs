@@ -12,12 +12,10 @@ use tumen_actors::maintenance_timer;
 use tumen_actors::names::NameFailure;
 use tumen_actors::supervision::Reported;
 use tumen_core::Kind;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::{JobForm, JobOrder, is_named_like};
 use tumen_core::names::children::shards;
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{Claim, Name};
-use tumen_core::supervision::{ActorName, Trouble};
 
 use super::declarations::DeclaredJob;
 use crate::node::handle::Node;
@@ -60,13 +58,6 @@ async fn review(node: &Node, job: &DeclaredJob, reported: &mut Option<Reported>)
         return Ok(());
     }
 
-    if let Some(obstacle) = upgrade_obstacle(node) {
-        let detail = format!("its previous form has stopped, but its new form can't start yet: {obstacle}");
-        let actor = ActorName::singleton(&job.kind, &job.name);
-        *reported =
-            Some(node.runtime().lease_guard().actor_tracker().report(actor, Trouble::FailsToStart, detail));
-        return Ok(());
-    }
     tracing::info!(job = %job.name, form = ?job.form, "job changes its form, the previous form keeps its saved state");
     send(node, &job.name, JobOrder::Replace(job.form, job.times.clone())).await
 }
@@ -81,7 +72,7 @@ pub(crate) async fn record_form(node: &Node, job: &DeclaredJob) -> Result<(), Na
         Some(_) if job.form == JobForm::Sharded => node.shard_client().sets.get(&job.name).is_some(),
         Some(_) => table.claim(&job.name).as_ref().and_then(Claim::node) == Some(node.id()),
     };
-    if !is_due || is_restoring(node) || upgrade_obstacle(node).is_some() {
+    if !is_due || is_restoring(node) {
         return Ok(());
     }
     send(node, &job.name, JobOrder::Declare(job.form, job.times.clone())).await
@@ -96,13 +87,6 @@ pub(crate) fn awaits_own_form(node: &Node, name: &Name) -> bool {
 /// Returns whether a singleton or a set from a backup is a job that has another form by now.
 pub(crate) fn is_previous_form(node: &Node, name: &Name, kind: &Kind, is_sharded: bool) -> bool {
     is_named_like(kind, name) && has_other_form(node, name, is_sharded)
-}
-
-/// Returns why the cluster can't change the record of a job yet.
-pub(crate) fn upgrade_obstacle(node: &Node) -> Option<String> {
-    let snapshot = node.snapshot()?;
-    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(Feature::Jobs))?;
-    Some(format!("that needs tumen 0.1.14 on all nodes; upgrade {} first", older.name()))
 }
 
 pub(crate) async fn send(node: &Node, job: &Name, order: JobOrder) -> Result<(), NameFailure> {

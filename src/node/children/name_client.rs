@@ -20,8 +20,8 @@ use tumen_actors::task::boxed_in_place;
 use tumen_actors::trace::{self, Step};
 use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::{CallChain, child_label};
-use tumen_core::compat::spec::Spec;
 use tumen_core::names::children::shards;
+use tumen_core::names::children::specification::Spec;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Specification};
 use tumen_core::partitions::request::{CallError, MessageId, PublicCallError, Reply};
 use tumen_core::supervision::{Case, Role, Trouble};
@@ -40,6 +40,7 @@ use crate::node::workers::partition_client::PartitionClient;
 
 /// A registered name and the actor that holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Registration {
     /// The name.
     pub name: Name,
@@ -57,6 +58,7 @@ pub struct Registration {
 
 /// A child (a supervised actor), which may or may not be running.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ChildInfo {
     /// Name of the child.
     pub name: Name,
@@ -214,9 +216,7 @@ impl NameClient {
         #[cfg(feature = "testing")]
         self.explore_overload(to.name, name)?;
 
-        let call = |id, body| self.call_encoded(to, id, body, options);
-        let reply =
-            encoded.send_with(&self.sender, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
+        let reply = self.call_encoded(to, encoded.id, encoded.body, options).await?;
         if only_reads && reply.is_ok() {
             changes::withdraw_call(options.is_repeatable());
         }
@@ -245,7 +245,7 @@ impl NameClient {
             let deadline = Deadline::after(options.within);
             self.partitions.check_not_restoring()?;
             if options.idempotency_key.is_some() {
-                return Err(Error::refused(
+                return Err(Error::runtime_rejection(
                     "a child stores no idempotency keys, so the message was not sent; send it without a key",
                 ));
             }
@@ -295,12 +295,14 @@ impl NameClient {
 
         self.check_cause(name, &failure)?;
         match failure {
-            CallError::NoPartition(reason) => Err(Error::NotFound(match self.trouble_of(name) {
+            CallError::NoPartition(reason) => Err(Error::NotFound(match self.problem_of(name) {
                 Some((Trouble::GivenUp, detail)) => format!("{reason}; the child is given up: {detail}"),
                 _ => reason,
             })),
             CallError::NotReady => match self.reason_not_running(name) {
-                Some(reason) => Err(Error::NotRunning(format!("{reason}; nothing changed; retry later"))),
+                Some(reason) => {
+                    Err(Error::NotRunning(format!("{reason}; nothing changed; retry later").into()))
+                }
                 None => Ok(Err(failure)),
             },
             _ => Ok(Err(failure)),
@@ -334,22 +336,22 @@ impl NameClient {
         {
             return Some(format!("{} {}: {reason}", actor_name(name, &child.spec), Trouble::WaitsForNode));
         }
-        let state = self.trouble_of(name).map_or(stage, |(trouble, detail)| format!("{trouble}: {detail}"));
+        let state = self.problem_of(name).map_or(stage, |(problem, detail)| format!("{problem}: {detail}"));
         Some(format!("{} {state}", actor_name(name, &child.spec)))
     }
 
     /// Returns the problem that health reports for a child, with its details.
-    pub(crate) fn trouble_of(&self, name: &Name) -> Option<(Trouble, String)> {
+    pub(crate) fn problem_of(&self, name: &Name) -> Option<(Trouble, String)> {
         let name = name.to_string();
         let reports = self.partitions.runtime().health().actor_reports();
         let is_meant = |case: &&Case| {
             matches!(case.actor.role, Role::Child | Role::Singleton) && case.actor.name == name
         };
-        let troubles = reports.values().flat_map(|report| &report.kinds);
-        let cases = troubles.filter_map(|kind| Some((kind.trouble, kind.cases().find(is_meant)?)));
+        let problems = reports.values().flat_map(|report| &report.kinds);
+        let cases = problems.filter_map(|kind| Some((kind.trouble, kind.cases().find(is_meant)?)));
         // The problems of a previous instance are reported for a while. They sort before those that prevent a start.
-        let (trouble, case) = cases.max_by_key(|(trouble, _)| *trouble)?;
-        Some((trouble, case.detail.clone()))
+        let (problem, case) = cases.max_by_key(|(problem, _)| *problem)?;
+        Some((problem, case.detail.clone()))
     }
 
     pub(crate) fn cast<M: Message>(&self, to: Recipient<'_>, message: M) -> Result<()> {

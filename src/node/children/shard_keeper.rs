@@ -139,14 +139,14 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    fn report(&mut self, spec: &Specification, trouble: Trouble, detail: String) {
+    fn report(&mut self, spec: &Specification, problem: Trouble, detail: String) {
         if self.reported.as_ref().is_some_and(|(known, _)| *known == detail) {
             return;
         }
         self.reported = None;
         let actor = ActorName::singleton(&spec.kind, &self.name);
         let reported =
-            self.node.runtime().lease_guard().actor_tracker().report(actor, trouble, detail.clone());
+            self.node.runtime().lease_guard().actor_tracker().report(actor, problem, detail.clone());
         self.reported = Some((detail, reported));
     }
 }

@@ -104,7 +104,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
 
         let mut events = node.names().events();
         let era = era_of(node, name);
-        let mut trouble = None;
+        let mut problem = None;
         let requested = request(node, name, spec).await;
         node.inquiries().declarations.set_requested(name);
         let cause = match requested {
@@ -135,7 +135,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
                 if begun.elapsed() > Supervision::STABLE_AFTER {
                     failures = 0;
                 }
-                trouble = matches!(reason, Reason::StartFailed(_) | Reason::GivenUp(_))
+                problem = matches!(reason, Reason::StartFailed(_) | Reason::GivenUp(_))
                     .then_some(Trouble::FailsToStart);
                 reason.to_string()
             }
@@ -145,8 +145,8 @@ async fn request_start(node: &Node, singleton: &Singleton) {
             Err(_) if deploys.is_renamed() => continue,
             Err(cause) => {
                 match cause {
-                    Error::Name(NameFailure::NoSuchKind { .. }) => trouble = Some(Trouble::LacksKind),
-                    Error::Name(NameFailure::StartFailed(_)) => trouble = Some(Trouble::FailsToStart),
+                    Error::Name(NameFailure::NoSuchKind { .. }) => problem = Some(Trouble::LacksKind),
+                    Error::Name(NameFailure::StartFailed(_)) => problem = Some(Trouble::FailsToStart),
                     _ => {}
                 }
                 cause.to_string()
@@ -158,7 +158,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         tracing::warn!(%name, why = %cause, retry_in = ?delay, "singleton not started, this node requests it again");
         // No directory has the singleton, so none reports it.
         let actor_tracker = node.runtime().lease_guard().actor_tracker();
-        let _reported = trouble.map(|trouble| actor_tracker.report(actor_name(name, spec), trouble, cause));
+        let _reported = problem.map(|problem| actor_tracker.report(actor_name(name, spec), problem, cause));
         tokio::time::sleep(delay).await;
     }
 }

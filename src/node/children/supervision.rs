@@ -2,4 +2,4 @@
 
 pub(crate) mod restart;
 pub(crate) mod tree;
-pub(crate) mod troubled;
+pub(crate) mod unhealthy;

@@ -36,6 +36,7 @@ const CONCURRENT_REPORTS: usize = 64;
 
 /// Result of [`Admin::set_cluster_setting`](crate::node::Admin::set_cluster_setting).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SettingChanged {
     /// Version of the current snapshot, which contains the new value.
     pub version: Version,
@@ -57,13 +58,6 @@ impl ClusterSettings {
 
     pub(crate) async fn change_setting(&self, setting: ClusterSetting) -> Result<SettingChanged> {
         setting.validate().map_err(AskError::from)?;
-        if let Some(snapshot) = self.cluster.snapshot() {
-            // A leader with an older version cannot read the request and would never answer it.
-            let older = snapshot.members_before(Release::V0_1_1);
-            if !older.is_empty() {
-                return Err(AskError::OlderNodes(older).into());
-            }
-        }
 
         if setting == ClusterSetting::Mode(Mode::Async) {
             self.keep_async_through_upgrade().await?;

@@ -45,6 +45,7 @@ pub enum ConfigEvent {
 
 /// A node's report about a configuration write that is in progress. See [`ConfigWriteStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConfigWriteEvent {
     /// Node and boot that sent the report.
     pub by: NodeBoot,

@@ -15,7 +15,7 @@ use tumen_core::partitions::request::Reply;
 
 use crate::message::KeyedContent;
 use crate::node::handle::Node;
-use crate::node::workers::message_names::{Forms, Payload, is_unknown_type};
+use crate::node::workers::message_names::{Payload, is_unknown_type};
 
 /// Resends as a call the envelope of a query that its receiver didn't know. Returns `None` if the receiver has no such
 /// handler either.
@@ -36,15 +36,15 @@ pub(crate) fn call_instead<'a>(
 
         let target = Target::Key(key.as_bytes());
         let body = query.clone();
-        let reply = match Forms::of(keyed, None) {
+        let reply = match keyed {
             None => node.runtime().router().call_target(target, CALL, body, options, position).await,
-            Some(forms) => {
+            Some(keyed) => {
                 let (reply, _) = node
                     .message_sender()
-                    .call_in_forms(
+                    .call_keyed(
                         target,
                         Payload { id: CALL, body, encoding: Encoding::Named },
-                        forms,
+                        keyed,
                         options,
                         position,
                     )

@@ -36,7 +36,7 @@ pub(crate) async fn delete(node: &Node, name: &str) -> Result<()> {
 
 fn nothing_to_delete(snapshot: &Snapshot, name: &str) -> Error {
     if snapshot.runs(PartitionKind::Entity(name)) || snapshot.runs(PartitionKind::Worker(name)) {
-        return Error::refused(format!(
+        return Error::runtime_rejection(format!(
             "a member declares the kind {name}; nothing was deleted; deploy a program without that kind first"
         ));
     }
@@ -57,5 +57,5 @@ fn check_deletable(snapshot: &Snapshot, kind: &DataKind) -> Result<()> {
         }
         _ => return Ok(()),
     };
-    Err(Error::refused(format!("the data of {kind} was not deleted: {remedy}")))
+    Err(Error::runtime_rejection(format!("the data of {kind} was not deleted: {remedy}")))
 }

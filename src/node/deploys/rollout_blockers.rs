@@ -12,7 +12,7 @@ use tumen_core::cluster::placement::failed_starts::WorkerId;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::supervision::{Role, Trouble};
 
-use crate::node::children::supervision::troubled::TroubledActor;
+use crate::node::children::supervision::unhealthy::TroubledActor;
 
 /// Time for which actors must run. In it a node that has just become ready also receives its primaries and requests its singletons.
 pub(crate) const STEADY_FOR: Duration = Duration::from_secs(3);
@@ -93,12 +93,12 @@ pub(crate) fn failing_worker(runtime: &Runtime) -> Option<RolloutBlocker> {
     let failures = counted.flat_map(|(host, report)| report.workers.keys().map(move |worker| (host, worker)));
     let (host, worker) = failures.min_by_key(|(_, worker)| fails_on_eldest(worker))?;
 
-    let troubled = TroubledActor::all(runtime).into_iter().find(|actor| {
+    let unhealthy = TroubledActor::all(runtime).into_iter().find(|actor| {
         let is_same =
             actor.node == host.node && actor.role == Role::Worker && actor.kind == worker.kind.as_str();
         is_same && actor.trouble == Trouble::FailsToStart
     });
-    let detail = troubled.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
+    let detail = unhealthy.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
     let text = format!("worker {} fails to start on {}: {detail}", worker.kind, host.node);
     Some(RolloutBlocker { text, is_of_release: !fails_on_eldest(worker), evidence: Evidence::Error })
 }

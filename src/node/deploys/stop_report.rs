@@ -34,7 +34,7 @@ impl Dropped {
 }
 
 /// Logs the end of a stop that began with the totals `before`.
-pub(crate) fn log(runtime: &Runtime, before: &Dropped, cut_connections: usize) {
+pub(crate) fn log(runtime: &Runtime, before: &Dropped, aborted_connections: usize) {
     let after = Dropped::read(runtime);
     let dropped_casts = after.casts - before.casts;
     let aborted = after.aborted - before.aborted;
@@ -44,13 +44,13 @@ pub(crate) fn log(runtime: &Runtime, before: &Dropped, cut_connections: usize) {
     let exit = runtime.exit();
     if !exit.stalled.is_empty() || !exit.lost.is_empty() {
         tracing::warn!(
-            %node, stalled = list(&exit.stalled), lost = list(&exit.lost), dropped_casts, aborted, cut_connections, lost_handovers,
+            %node, stalled = list(&exit.stalled), lost = list(&exit.lost), dropped_casts, aborted, cut_connections = aborted_connections, lost_handovers,
             "node stopped, partitions stall or are lost without it; start it again with its data"
         );
-    } else if dropped_casts == 0 && aborted == 0 && cut_connections == 0 && lost_handovers == 0 {
+    } else if dropped_casts == 0 && aborted == 0 && aborted_connections == 0 && lost_handovers == 0 {
         tracing::info!(%node, "node stopped");
     } else {
-        tracing::warn!(%node, dropped_casts, aborted, cut_connections, lost_handovers, "node stopped, unfinished work was dropped");
+        tracing::warn!(%node, dropped_casts, aborted, cut_connections = aborted_connections, lost_handovers, "node stopped, unfinished work was dropped");
     }
 }
 

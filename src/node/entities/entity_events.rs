@@ -1,8 +1,8 @@
 //! Reads the events of an entity from its primary, page by page, without knowing their type.
 //!
 //! Each request names the last event that its reader has, so it can go to any later primary. Readers on this node that
-//! are at the same event share one request. It waits on a [subscription](super::wait_channels). With older nodes, and
-//! beyond the limits of subscriptions, it waits at the primary for a few seconds and is then resent.
+//! are at the same event share one request. It waits on a [subscription](super::wait_channels). Beyond the
+//! limits of subscriptions, it waits at the primary for a few seconds and is then resent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::split_id;
 use tumen_core::entities::watches::events::{EventId, EventPage, WATCH, Watch};
@@ -170,12 +169,10 @@ impl EventRequests {
     }
 
     async fn wait_for_events(&self, id: &str, after: EventId) -> Result<Option<Arc<EventPage>>, CallError> {
-        if self.partitions.snapshot().is_none_or(|snapshot| snapshot.all_have(Feature::Waits)) {
-            let question = Question::Events { id: id.to_owned(), after };
-            match self.lines.ask(&question, &mut WaitProgress::default()).await {
-                Err(CallError::Overloaded) => {}
-                response => return response?.as_ref().map(read_page).transpose(),
-            }
+        let question = Question::Events { id: id.to_owned(), after };
+        match self.lines.ask(&question, &mut WaitProgress::default()).await {
+            Err(CallError::Overloaded) => {}
+            response => return response?.as_ref().map(read_page).transpose(),
         }
 
         let permit = self.without_line.try_acquire();

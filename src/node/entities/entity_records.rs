@@ -97,7 +97,7 @@ impl EntityClient {
     /// Deletes an entity without a handler. The caller has checked the key.
     pub(crate) async fn delete_entity(&self, kind: &str, key: &str) -> Result<()> {
         let deletion = Bytes::copy_from_slice(EntityRecord::deletion(&format!("{kind}/{key}")).as_bytes());
-        let body = encode(&vec![deletion], Encoding::Positional).map_err(Error::refused)?;
+        let body = encode(&vec![deletion], Encoding::Positional).map_err(Error::runtime_rejection)?;
         self.partitions
             .call_encoded(key.as_bytes(), RESTORE, body, self.partitions.call_options())
             .await
@@ -106,7 +106,7 @@ impl EntityClient {
 
     /// Deletes all entities of a kind that no member declares. It stops if a member declares the kind meanwhile.
     pub(crate) async fn delete_undeclared(&self, kind: &str) -> Result<()> {
-        let worker = Kind::new(WORKER_KIND).map_err(Error::refused)?;
+        let worker = Kind::new(WORKER_KIND).map_err(Error::runtime_rejection)?;
         let count = self.partitions.snapshot().map_or(0, |snapshot| snapshot.users().spec.partitions);
         let scan = Scan {
             prefix: format!("{kind}/"),
@@ -121,10 +121,10 @@ impl EntityClient {
                 let mut chunks = self.scan_entities(partition, scan.clone()).try_chunks(DELETED_AT_ONCE);
                 while let Some(ids) = chunks.try_next().await.map_err(|err| err.1)? {
                     if self.partitions.snapshot().is_none_or(|it| it.runs(PartitionKind::Entity(kind))) {
-                        return Err(Error::refused("a member declares the kind again"));
+                        return Err(Error::runtime_rejection("a member declares the kind again"));
                     }
                     let deletions: Vec<Bytes> = ids.iter().map(deletion).collect();
-                    let body = encode(&deletions, Encoding::Positional).map_err(Error::refused)?;
+                    let body = encode(&deletions, Encoding::Positional).map_err(Error::runtime_rejection)?;
                     self.partitions.write_durably(&worker, partition, RESTORE, body).await?;
                 }
             }
@@ -207,7 +207,7 @@ impl EntityClient {
     fn scan_entities(&self, partition: PartitionId, scan: Scan) -> BoxStream<'static, Result<Bytes>> {
         let pages = stream::try_unfold(Some((self.clone(), scan)), move |next| async move {
             let Some((client, mut scan)) = next else { return Ok::<_, Error>(None) };
-            let request = encode(&scan, Encoding::Positional).map_err(Error::refused)?;
+            let request = encode(&scan, Encoding::Positional).map_err(Error::runtime_rejection)?;
             let Page { items, more } = client.read_entities(partition, SCAN, request).await?;
             scan.after = match items.last() {
                 Some(last) if scan.with_records => read_record(last)?.id().to_owned(),
@@ -253,7 +253,8 @@ impl EntityClient {
             .router()
             .call_partition(partition, request, body, self.partitions.call_options())
             .await?;
-        decode(&reply, Encoding::Positional)
-            .map_err(|err| Error::refused(format!("the reply of {partition} cannot be read: {err}")))
+        decode(&reply, Encoding::Positional).map_err(|err| {
+            Error::runtime_rejection(format!("the reply of {partition} cannot be read: {err}"))
+        })
     }
 }

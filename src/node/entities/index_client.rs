@@ -19,6 +19,7 @@ use tumen_actors::entities::EntityKinds;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::indexes::address_of;
 use tumen_core::entities::indexes::requests::{
     CHECK, Check, Checked, FIND, Find, Findings, OTHER_PROGRAM, Wanted,
 };
@@ -27,10 +28,10 @@ use tumen_core::partitions::routing::RouteError;
 use tumen_core::{NodeName, PartitionId};
 
 use self::agreements::{Agreements, primaries};
-use crate::compat::questions;
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::membership::cluster_client::ClusterClient;
+use crate::node::membership::peer_query;
 use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
@@ -100,10 +101,7 @@ impl IndexClient {
     /// Continues the comparison of an index in one partition. `None`: it is not ready there.
     pub(crate) async fn check(&self, partition: PartitionId, check: &Check) -> Result<Option<Checked>> {
         let deadline = Instant::now() + self.call_deadline();
-        let snapshot = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
-        let primary = snapshot.primary_of(partition).map_or(self.cluster.own_name(), |(boot, _)| &boot.node);
-        let check =
-            Check { index: self.agreements.address(check.index, &snapshot, primary), ..check.clone() };
+        let check = Check { index: address_of(check.index), ..check.clone() };
         Ok(self.call::<Option<Checked>>(partition, CHECK, &check, deadline).await?.flatten())
     }
 
@@ -113,11 +111,6 @@ impl IndexClient {
         let deadline = Instant::now().checked_add(within)?;
         let findings = self.ask_partitions(&partitions, &find, deadline).await.ok()?;
 
-        if findings.unready == 0
-            && let Some(difference) = self.agreements.difference_for_older_caller(find.index, deadline).await
-        {
-            return pack(&Findings::hindered(difference));
-        }
         pack(&findings)
     }
 
@@ -128,10 +121,8 @@ impl IndexClient {
             by_node.entry(primary.unwrap_or(self.cluster.own_name())).or_default().push(partition);
         }
 
-        let ask = |(node, partitions)| {
-            let find = Find { index: self.agreements.address(find.index, snapshot, node), ..find.clone() };
-            async move { self.ask_node(node, partitions, &find, within).await }
-        };
+        let find = Find { index: address_of(find.index), ..find.clone() };
+        let ask = |(node, partitions)| self.ask_node(node, partitions, &find, within);
         let asked: Vec<_> = by_node.into_iter().map(ask).collect();
         Ok(Findings::merge(&try_join_all(asked).await?, find.wanted))
     }
@@ -240,7 +231,7 @@ impl IndexClient {
         deadline: Instant,
     ) -> Result<Option<R>> {
         self.partitions.check_served(|| Ok(partition))?;
-        let body = encode(request, Encoding::Positional).map_err(Error::refused)?;
+        let body = encode(request, Encoding::Positional).map_err(Error::runtime_rejection)?;
         let options = CallOptions { within: deadline - Instant::now(), ..self.partitions.call_options() };
         let reply =
             self.partitions.runtime().router().call_partition(partition, message, body, options).await;
@@ -250,17 +241,17 @@ impl IndexClient {
         }
 
         let unreadable =
-            |reason| Error::refused(format!("the reply of {partition} cannot be read: {reason}"));
+            |reason| Error::runtime_rejection(format!("the reply of {partition} cannot be read: {reason}"));
         decode(&reply?, Encoding::Positional).map(Some).map_err(unreadable)
     }
 }
 
-/// A response echoes its request, because an older node responds with its load instead.
+/// A response begins with the keyword of its request.
 fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
-    Some(questions::encode(PeerQuery::Find, &encode(value, Encoding::Positional).ok()?))
+    Some(peer_query::encode(PeerQuery::Find, &encode(value, Encoding::Positional).ok()?))
 }
 
 fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (PeerQuery::Find, response) = questions::decode(bytes) else { return None };
+    let (PeerQuery::Find, response) = peer_query::decode(bytes) else { return None };
     decode(response, Encoding::Positional).ok()
 }

@@ -20,7 +20,7 @@ use tumen_actors::{call_chain, codec, task};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::split_id;
 use tumen_core::entities::watches::waits::{Accepted, COLLECT, Collect, Collected, Question, WAIT, Wait};
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{GroupId, PartitionId, SortedMap};
@@ -71,7 +71,7 @@ pub(crate) struct WaitProgress {
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Position {
     partition: PartitionId,
     line: u64,
     number: u64,
@@ -80,7 +80,7 @@ struct Place {
 /// One wait on its subscription. Dropping it cancels the wait.
 struct Ticket<'a> {
     lines: &'a WaitChannels,
-    place: Place,
+    place: Position,
     sending: Arc<Semaphore>,
     answer: oneshot::Receiver<Reply>,
 }
@@ -107,7 +107,7 @@ impl WaitChannels {
         progress: &mut WaitProgress,
     ) -> Result<Option<Bytes>, CallError> {
         let mut ticket = self.enter(self.partition_of(question)?)?;
-        let Place { line, number, .. } = ticket.place;
+        let Position { line, number, .. } = ticket.place;
         let wait = Wait { line, number, question: question.clone(), was_stored: progress.was_stored };
 
         // In a task, because a reader that isn't polled would keep the permits from all others.
@@ -120,8 +120,8 @@ impl WaitChannels {
     }
 
     /// Sends a wait to the primary. If that parks it, returns whether its entity is stored.
-    async fn send(self: Arc<Self>, place: Place, permits: Arc<Semaphore>, wait: Wait) -> Option<bool> {
-        let Place { partition, line, number } = place;
+    async fn send(self: Arc<Self>, place: Position, permits: Arc<Semaphore>, wait: Wait) -> Option<bool> {
+        let Position { partition, line, number } = place;
         let _on_line = permits.acquire().await.ok()?;
         let _on_node = self.sending.acquire().await.ok()?;
         if !self.with_line(partition, line, |line| line.readers.contains_key(&number))? {
@@ -157,7 +157,7 @@ impl WaitChannels {
         let (reader, response) = oneshot::channel();
         line.last_number += 1;
         line.readers.insert(line.last_number, reader);
-        let place = Place { partition, line: line.id, number: line.last_number };
+        let place = Position { partition, line: line.id, number: line.last_number };
         let sending = Arc::clone(&line.sending);
         // A runtime that has shut down drops the collector immediately, which takes this lock.
         drop(lines);
@@ -194,13 +194,13 @@ impl WaitChannels {
         message: MessageId,
         request: impl Serialize,
     ) -> Result<R, CallError> {
-        let body =
-            encode(&request, Encoding::Positional).map_err(|err| refused(format!("the wait {err}")))?;
+        let body = encode(&request, Encoding::Positional)
+            .map_err(|err| runtime_rejection(format!("the wait {err}")))?;
         let options = CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() };
         let reply =
             self.partitions.runtime().router().call_partition(partition, message, body, options).await?;
         codec::decode_body(&reply)
-            .map_err(|err| refused(format!("the reply to a wait cannot be read: {err}")))
+            .map_err(|err| runtime_rejection(format!("the reply to a wait cannot be read: {err}")))
     }
 }
 
@@ -258,7 +258,7 @@ impl WaitChannel {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        let Place { partition, line, number } = self.place;
+        let Position { partition, line, number } = self.place;
         self.lines.with_line(partition, line, |line| {
             if line.readers.remove(&number).is_some() {
                 line.dropped.push(number);

@@ -6,8 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::encoding;
 use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -55,11 +53,6 @@ impl WaitingQueries {
     async fn ask_until_answered(&self, question: &Question, progress: &mut WaitProgress) -> Result<Reply> {
         let mut delay = RETRY_BACKOFF.first;
         loop {
-            let older = self.partitions.snapshot().map(|snapshot| snapshot.members_without(Feature::Waits));
-            if let Some(older) = older.filter(|older| !older.is_empty()) {
-                return Err(AskError::OlderNodes(older).into());
-            }
-
             match self.lines.ask(question, progress).await {
                 Ok(Some(reply)) => return Ok(Ok(reply)),
                 Ok(None) => delay = RETRY_BACKOFF.first,

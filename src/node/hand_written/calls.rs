@@ -114,31 +114,9 @@ impl Node {
         self.worker_client().call_partition(partition, message, options).await
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `call_with_position`")]
-    pub async fn call_placed<M: Message>(
-        &self,
-        key: impl AsRef<[u8]>,
-        message: M,
-        options: CallOptions,
-    ) -> Result<WithPosition<M::Reply>> {
-        self.call_with_position(key, message, options).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `call_partition_with_position`")]
-    pub async fn call_partition_placed<M: Message>(
-        &self,
-        partition: PartitionId,
-        message: M,
-        options: CallOptions,
-    ) -> Result<WithPosition<M::Reply>> {
-        self.call_partition_with_position(partition, message, options).await
-    }
-
     /// Reads from a replica of the key's partition whose data is at most `max_age` old. A replica on this
     /// node is preferred. The message must be registered with the worker's
-    /// [`queries`](crate::WorkerHandlers::queries).
+    /// [`queries`](crate::worker::WorkerHandlers::queries).
     ///
     /// The reply is a value that was committed, but a newer value may have replaced it. A replica's age grows
     /// for as long as the replica receives nothing from its primary. With a large `max_age`, replicas keep
@@ -159,8 +137,7 @@ impl Node {
         let encoded = EncodedMessage::new(self.message_sender(), &message)?;
         let within = self.config().call_deadline;
         let encoding = encoded.encoding();
-        let read = |id, body| self.runtime().replica_reads().read(key, id, body, max_age, within);
-        let reply = encoded.send_with(self.message_sender(), read, |reply| reply.as_ref().err()).await;
+        let reply = self.runtime().replica_reads().read(key, encoded.id, encoded.body, max_age, within).await;
         let reply = reply.map_err(|failure| with_message_name(failure, M::name()))?;
         let epoch = self.runtime().lease_guard().restore_pause().above_floor(reply.position.epoch);
         let sequence = reply.position.sequence;

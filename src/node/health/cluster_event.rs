@@ -14,7 +14,7 @@ use tumen_core::{ConfigVersion, Epoch, Kind, NodeBoot, NodeName, PartitionId, Te
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
-/// use tumen::{ClusterEvent, EventKind};
+/// use tumen::cluster::{ClusterEvent, EventKind};
 ///
 /// # async fn follow(node: Node) {
 /// let mut events = node.subscribe::<ClusterEvent>();
@@ -28,17 +28,18 @@ use tumen_core::{ConfigVersion, Epoch, Kind, NodeBoot, NodeName, PartitionId, Te
 /// # }
 /// ```
 ///
-/// [`http::shapes::Event`](crate::http::shapes::Event) is the JSON of the same event, as `GET /events` sends it:
+/// [`http::Event`](crate::http::Event) is the JSON of the same event, as `GET /events` sends it:
 ///
 /// ```
-/// use tumen::http::shapes::Event;
-/// use tumen::{EventKind, Term};
+/// use tumen::http::Event;
+/// use tumen::cluster::{EventKind, Term};
 ///
 /// let event = EventKind::Leader { leader: None, term: Term(4) };
 /// let json = serde_json::to_string(&Event::from(&event)).unwrap();
 /// assert_eq!(json, r#"{"event":"leader","leader":null,"term":4}"#);
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClusterEvent {
     /// Sequence number of the event. Each time the node starts, it numbers its events from 1, without gaps.
     /// `None` for events that the node doesn't retain: events about names and children, and
@@ -251,7 +252,7 @@ pub enum EventKind {
         took: Duration,
     },
     /// The cluster-wide configuration changed. A starting node also reports each existing key.
-    /// [`ClusterConfig::get`](crate::ClusterConfig::get) returns the value.
+    /// [`ClusterConfig::get`](crate::cluster::ClusterConfig::get) returns the value.
     ConfigUpdated {
         /// The key.
         key: String,
@@ -261,7 +262,7 @@ pub enum EventKind {
         deleted: bool,
     },
     /// Some changes to the configuration were skipped, because they came too quickly.
-    /// [`ClusterConfig::values`](crate::ClusterConfig::values) returns the current values.
+    /// [`ClusterConfig::values`](crate::cluster::ClusterConfig::values) returns the current values.
     ConfigMissed {
         /// Number of changes that were skipped.
         count: u64,
@@ -334,7 +335,7 @@ pub enum EventKind {
     },
     /// An actor registered a name. This event and all the events below are delivered only by
     /// [`Builder::on_cluster_event`](crate::Builder::on_cluster_event). To subscribe to them instead, use
-    /// [`NameEvent`](crate::NameEvent).
+    /// [`NameEvent`](crate::names::NameEvent).
     NameRegistered {
         /// The name.
         name: Name,

@@ -104,7 +104,7 @@ impl EventLog {
             }
             // Sessions may break for a moment. Snapshots show the members, and the contact shows them if no snapshot
             // arrives.
-            NodeEvent::NodeUp { .. } | NodeEvent::NodeDown { .. } | NodeEvent::SessionRefused { .. } => {}
+            NodeEvent::NodeUp { .. } | NodeEvent::NodeDown { .. } | NodeEvent::SessionRejected { .. } => {}
         }
     }
 

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::maintenance_timer;
 use tumen_core::NodeName;
 use tumen_core::cluster::health::margin::{Margin, StopCheck, Watch};
-use tumen_core::cluster::placement::coordinator::AskError;
 
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
@@ -91,9 +90,9 @@ impl Margins {
 
         let query = serde_json::to_vec(query).unwrap_or_default();
         let response = self.cluster.ask(&leader, PeerQuery::Margin, &query, RESPONSE_WITHIN).await;
-        // A node that is too old for the question replies with its load.
-        serde_json::from_slice(&response.map_err(|_| Error::NoLeader)?)
-            .map_err(|_| AskError::OlderNodes(vec![leader]).into())
+        serde_json::from_slice(&response.map_err(|_| Error::NoLeader)?).map_err(|err| {
+            Error::runtime_rejection(format!("the response of {leader} cannot be read: {err}"))
+        })
     }
 
     fn respond_as_leader(&self, query: &Query) -> MarginResponse {

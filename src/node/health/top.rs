@@ -8,7 +8,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tumen_actors::task;
 use tumen_actors::usage::{Rates, UsageRow, View};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, SortedMap};
@@ -136,9 +135,8 @@ impl Tops {
         if name == self.cluster.own_name() {
             return Ok(self.own(query));
         }
-        let node = self.cluster.live_node_infos().into_iter().find(|it| it.name() == name);
-        if !node.ok_or("it is unreachable")?.has(Feature::Top) {
-            return Err("it runs an older version, which doesn't measure its actors".to_owned());
+        if self.cluster.live_node_infos().iter().all(|it| it.name() != name) {
+            return Err("it is unreachable".to_owned());
         }
 
         let request = serde_json::json!(query).to_string().into_bytes();

@@ -54,7 +54,7 @@ fn entry(
         utilisation: report.utilisation(),
         per_second: recent.granted as f64 / seconds,
         wait_ms: (recent.granted > 0).then(|| 1000.0 * recent.waited.as_secs_f64() / recent.granted as f64),
-        refused_per_second: recent.refused as f64 / seconds,
+        refused_per_second: recent.rejected as f64 / seconds,
         tenants: permits.heaviest_tenants(TENANTS_MAX).into_iter().map(tenant_entry).collect(),
     }
 }

@@ -19,8 +19,8 @@ use tumen_core::{NodeName, PartitionId, Version};
 use super::cluster_view::ClusterView;
 use super::peer_query::PeerQuery;
 use super::unavailability::Explained;
-use crate::compat::questions;
 use crate::error::{Error, Result};
+use crate::node::membership::peer_query;
 
 /// Maximum time for the leader to report which replicas count for quorums.
 const COUNT_WITHIN: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ impl ClusterClient {
 
     /// Returns an error if this node has missed the majority of the voters for longer than an election takes.
     pub(crate) fn check_majority(&self) -> Result<()> {
-        if self.view().is_some_and(|known| known.view().is_cut_off()) {
+        if self.view().is_some_and(|known| known.view().is_isolated()) {
             return Err(Error::NoLeader).explained(&self.runtime);
         }
         Ok(())
@@ -156,10 +156,10 @@ impl ClusterClient {
         argument: &[u8],
         within: Duration,
     ) -> Result<Bytes, LaneError> {
-        let request = questions::encode(question, argument);
+        let request = peer_query::encode(question, argument);
         self.runtime
             .transport()
-            .call(node, questions::SERVICE, within, |body| body.extend_from_slice(&request))
+            .call(node, peer_query::SERVICE, within, |body| body.extend_from_slice(&request))
             .await
     }
 

@@ -9,7 +9,6 @@ use tumen_actors::task;
 use tumen_actors::transport::IncomingRequest;
 
 use super::peer_query::PeerQuery;
-use crate::compat::questions;
 use crate::node::children::declarations::Declarations;
 use crate::node::children::supervision::restart::Restarts;
 use crate::node::children::supervision::tree::Trees;
@@ -20,6 +19,7 @@ use crate::node::health::load::Loads;
 use crate::node::health::margin::Margins;
 use crate::node::health::node_views::Views;
 use crate::node::health::top::Tops;
+use crate::node::membership::peer_query;
 use crate::node::placement::load_survey::LoadSurveys;
 use crate::node::recovery::set_aside::SetAsideData;
 
@@ -51,12 +51,12 @@ impl PeerQueryHandler {
                 Arc::clone(&inquiries).answer(clock, request);
             }
         };
-        runtime.transport().serve(questions::SERVICE, Arc::new(serve));
+        runtime.transport().serve(peer_query::SERVICE, Arc::new(serve));
     }
 
     /// The connection's reader must not wait, so responses that take locks or read files get a task.
     fn answer(self: Arc<Self>, clock: Clock, IncomingRequest { body, reply, .. }: IncomingRequest) {
-        let (question, argument) = questions::decode(&body);
+        let (question, argument) = peer_query::decode(&body);
         let argument = argument.to_vec();
         match question {
             PeerQuery::Load => reply.send(self.loads.own().to_string().as_bytes()),

@@ -14,12 +14,12 @@ const CAUSED_BY_OUTAGE: [&str; 4] = ["no_quorum", "not_ready", "no_leader", "no_
 
 /// Checks that this node would know a name, or metadata under this key.
 pub(crate) fn check_name(runtime: &Runtime, name: &Name) -> Result<()> {
-    runtime.check_directories(&[names::directory_of(name)]).map_err(|err| refusal(runtime, err))
+    runtime.check_directories(&[names::directory_of(name)]).map_err(|err| rejection(runtime, err))
 }
 
 /// Checks that this node knows all names and all metadata.
 pub(crate) fn check_all_names(runtime: &Runtime) -> Result<()> {
-    check_all_directories(runtime).map_err(|err| refusal(runtime, err))
+    check_all_directories(runtime).map_err(|err| rejection(runtime, err))
 }
 
 pub(crate) fn check_all_directories(runtime: &Runtime) -> Result<(), Uninformed> {
@@ -29,16 +29,16 @@ pub(crate) fn check_all_directories(runtime: &Runtime) -> Result<(), Uninformed>
 
 /// Checks that this node knows the members, and what they can run.
 pub(crate) fn check_members(runtime: &Runtime) -> Result<()> {
-    runtime.check_directories(&[]).map_err(|err| refusal(runtime, err))
+    runtime.check_directories(&[]).map_err(|err| rejection(runtime, err))
 }
 
 /// Checks that this node knows the cluster's configuration.
 pub(crate) fn check_configuration(runtime: &Runtime) -> Result<()> {
-    runtime.check_configuration().map_err(|err| refusal(runtime, err))
+    runtime.check_configuration().map_err(|err| rejection(runtime, err))
 }
 
 #[cold]
-fn refusal(runtime: &Runtime, err: Uninformed) -> Error {
+fn rejection(runtime: &Runtime, err: Uninformed) -> Error {
     let error = match err {
         Uninformed::NotJoined => RouteError::NoPlan.into(),
         Uninformed::NoLease => CallError::NoQuorum.into(),

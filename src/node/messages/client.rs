@@ -30,7 +30,7 @@ use crate::error::{Error, Result, TypedError};
 use crate::json::untyped;
 use crate::message::{KeyedContent, decode, encode};
 use crate::node::entities::entity_records::EntityClient;
-use crate::node::workers::message_names::{Forms, MessageSender, Payload, is_unknown_type};
+use crate::node::workers::message_names::{MessageSender, Payload, is_unknown_type};
 use crate::node::workers::partition_client::PartitionClient;
 
 /// Number of partitions to which requests are sent concurrently.
@@ -111,17 +111,17 @@ impl MessageClient {
     ) -> Result<()> {
         let key = split_id(posted.to).unwrap_or_default().1.as_bytes();
         let body = encode(posted, Encoding::Positional)
-            .map_err(|err| Error::refused(format!("the message {err}")))?;
+            .map_err(|err| Error::runtime_rejection(format!("the message {err}")))?;
         self.partitions.check_served(|| self.partitions.partition_of(key))?;
 
-        let reply = match Forms::of(keyed, None) {
+        let reply = match keyed {
             None => self.partitions.runtime().router().call(key, SEND, body, options).await,
-            Some(forms) => {
+            Some(keyed) => {
                 self.sender
-                    .call_in_forms(
+                    .call_keyed(
                         Target::Key(key),
                         Payload { id: SEND, body, encoding: Encoding::Named },
-                        forms,
+                        keyed,
                         options,
                         None,
                     )
@@ -132,7 +132,7 @@ impl MessageClient {
 
         self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
         match reply {
-            Err(err) if is_unknown_type(&err) => Err(Error::refused(
+            Err(err) if is_unknown_type(&err) => Err(Error::runtime_rejection(
                 "the entity's primary runs a version of tumen without sent messages; nothing changed; retry after the deploy",
             )),
             reply => Ok(reply.map(drop)?),
@@ -181,7 +181,7 @@ impl MessageClient {
         replies.into_iter().flatten().collect()
     }
 
-    /// `None`: the primary has an older version, which has no letters.
+    /// `None`: the primary has a program without entities.
     async fn ask_about_messages<R: DeserializeOwned>(
         &self,
         partition: PartitionId,
@@ -197,7 +197,7 @@ impl MessageClient {
             .await
         {
             Err(err) if is_unknown_type(&err) => Ok(None),
-            reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::refused),
+            reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::runtime_rejection),
         }
     }
 
@@ -221,13 +221,13 @@ impl MessageClient {
             {
                 let list =
                     List { are_dead, after, limit: u32::try_from(limit - found.len()).unwrap_or(u32::MAX) };
-                let body = encode(&list, Encoding::Positional).map_err(Error::refused)?;
+                let body = encode(&list, Encoding::Positional).map_err(Error::runtime_rejection)?;
                 let page: Vec<Listed> =
                     self.ask_about_messages(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
 
                 let Some(last) = page.last() else { break };
                 after = Some(last.number);
-                len += page.iter().map(|listed| listed.letter.len()).sum::<usize>();
+                len += page.iter().map(|listed| listed.sent_message.len()).sum::<usize>();
                 found.extend(page.iter().filter_map(|listed| undelivered(index, listed)));
             }
         }
@@ -257,10 +257,10 @@ impl MessageClient {
                 }
                 for listed in page {
                     let message = undelivered(index, &listed)
-                        .ok_or_else(|| Error::refused("a delayed message cannot be read"))?;
+                        .ok_or_else(|| Error::runtime_rejection("a delayed message cannot be read"))?;
                     let due = message.since_unix_ms;
                     after = Some((UnixMillis(due), listed.number));
-                    len += listed.letter.len();
+                    len += listed.sent_message.len();
                     found.push(UndeliveredMessage { id: format!("{}-{due:x}", message.id), ..message });
                 }
             }
@@ -282,7 +282,7 @@ impl MessageClient {
             after,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
-        let body = encode(&search, Encoding::Positional).map_err(Error::refused)?;
+        let body = encode(&search, Encoding::Positional).map_err(Error::runtime_rejection)?;
         self.ask_about_messages(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
     }
 
@@ -296,7 +296,7 @@ impl MessageClient {
                 (index, ORDER, encode(&(number, order), Encoding::Positional))
             }
         };
-        let body = body.map_err(Error::refused)?;
+        let body = body.map_err(Error::runtime_rejection)?;
 
         let partition = *self
             .entities
@@ -320,7 +320,10 @@ impl MessageClient {
     }
 }
 
-fn undelivered(partition: u32, Listed { number, letter: message }: &Listed) -> Option<UndeliveredMessage> {
+fn undelivered(
+    partition: u32,
+    Listed { number, sent_message: message }: &Listed,
+) -> Option<UndeliveredMessage> {
     let message = DurableMessage::decode(message)?;
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     Some(UndeliveredMessage {
@@ -372,7 +375,9 @@ fn key_of(entity: &str) -> Result<&str> {
 }
 
 pub(crate) fn needs_release() -> Error {
-    Error::refused("this needs tumen 0.1.7 or later on all nodes; nothing changed; retry after the upgrade")
+    Error::runtime_rejection(
+        "this needs tumen 0.1.7 or later on all nodes; nothing changed; retry after the upgrade",
+    )
 }
 
 fn no_such_message(id: &str) -> Error {

@@ -12,8 +12,6 @@ use tumen_actors::names::DepartingChildren;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::{Configuration, Refused};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
-use tumen_core::cluster::deploys::release::Release;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::coordinator::{AskError, Departure};
 use tumen_core::cluster::placement::drains::{self, NodeOrder, NodeOrderError, Progress, Stage};
@@ -26,7 +24,7 @@ use tumen_core::{NodeName, Version};
 
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::children::supervision::troubled::TroubledActor;
+use crate::node::children::supervision::unhealthy::TroubledActor;
 use crate::node::membership::cluster_client::{ClusterClient, unexpected_response};
 
 /// Maximum time until a majority of the voters has committed an order.
@@ -67,9 +65,9 @@ impl NodeOrders {
 
     fn describe_wait(&self, name: &Name, claim: &Claim) -> String {
         let name = name.to_string();
-        let mut troubled = TroubledActor::all(self.cluster.runtime()).into_iter();
+        let mut unhealthy = TroubledActor::all(self.cluster.runtime()).into_iter();
         if let Some(actor) =
-            troubled.find(|it| it.name == name && matches!(it.role, Role::Child | Role::Singleton))
+            unhealthy.find(|it| it.name == name && matches!(it.role, Role::Child | Role::Singleton))
         {
             return format!("{name}: {}", actor.detail);
         }
@@ -113,10 +111,6 @@ impl NodeOrders {
 
     /// Commits a change of the pins. Returns whether anything had to change.
     pub(crate) async fn change_pins(&self, change: &(dyn Fn(&mut Pins, &Snapshot) + Sync)) -> Result<bool> {
-        let older = self.cluster.require_snapshot()?.members_without(Feature::Pins);
-        if !older.is_empty() {
-            return Err(AskError::OlderNodes(older).into());
-        }
         self.commit_order(|snapshot, configuration| {
             let mut pins = Pins::of(configuration, &snapshot.members);
             change(&mut pins, snapshot);
@@ -149,19 +143,10 @@ impl NodeOrders {
         })
     }
 
-    /// Returns whether the node is a member and all members support committed orders. If not, the leader decides.
-    pub(crate) fn supports_node_orders(&self, node: &NodeName) -> bool {
+    /// Returns whether the node is a member in this node's snapshot. If not, the leader decides.
+    pub(crate) fn is_member(&self, node: &NodeName) -> bool {
         let snapshot = self.cluster.snapshot();
-        snapshot.is_some_and(|snapshot| {
-            snapshot.member(node.as_str()).is_some() && snapshot.oldest_release() >= Release::V0_1_1
-        })
-    }
-
-    pub(crate) fn check_node_orders_supported(&self) -> Result<()> {
-        let snapshot = self.cluster.require_snapshot()?;
-        let older = snapshot.members.iter().filter(|member| member.info.release() < Release::V0_1_1);
-        let older: Vec<NodeName> = older.map(|member| member.name().clone()).collect();
-        if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
+        snapshot.is_some_and(|snapshot| snapshot.member(node.as_str()).is_some())
     }
 
     /// Sends the command to the leader, which responds once the node has no primaries.

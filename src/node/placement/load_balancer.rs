@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use tumen_actors::maintenance_timer;
 use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::{Member, Status};
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;
 use tumen_core::cluster::placement::failed_starts::FailedStartsReport;
@@ -48,7 +47,7 @@ pub(crate) async fn follow_load(node: Node) {
         let Some(snapshot) = node.snapshot() else { continue };
         let since = |id: &NodeBoot| (id.clone(), up_since.get(id).copied().unwrap_or_else(Instant::now));
         up_since = hosts(&snapshot).map(|member| since(member.id())).collect();
-        if !is_in_charge(&node, &snapshot) {
+        if !is_in_charge(&node) {
             balancer = Balancer::default();
             continue;
         }
@@ -59,7 +58,7 @@ pub(crate) async fn follow_load(node: Node) {
             continue;
         }
         let proposal = propose(&node, &balancer, &snapshot).await;
-        if proposal.moves.is_empty() || !is_in_charge(&node, &snapshot) {
+        if proposal.moves.is_empty() || !is_in_charge(&node) {
             continue;
         }
 
@@ -91,10 +90,8 @@ pub(crate) async fn propose(node: &Node, balancer: &Balancer, snapshot: &Snapsho
     node.names().mover().propose(balancer, snapshot, moves_primaries, &unfit_hosts(node)).await
 }
 
-/// An older member would undo the moves.
-fn is_in_charge(node: &Node, snapshot: &Snapshot) -> bool {
+fn is_in_charge(node: &Node) -> bool {
     node.cluster().leader().as_ref() == Some(node.name())
-        && snapshot.all_have(Feature::Pins)
         && !node.runtime().lease_guard().restore_pause().blocks_timers()
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tumen_actors::task;
 use tumen_actors::usage::{Rates, UsageRow, View};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::load::{KeyCalls, LoadReport, MovableUnit, Work};
@@ -54,8 +53,7 @@ impl LoadSurveys {
     /// Returns the reports of the members that respond, sorted by node. Caller nodes count too, because they shed
     /// calls.
     pub(crate) async fn take(&self, snapshot: &Snapshot) -> Vec<(NodeBoot, LoadReport)> {
-        let members =
-            snapshot.members.iter().filter(|it| it.status.may_serve() && it.info.has(Feature::Pins));
+        let members = snapshot.members.iter().filter(|it| it.status.may_serve());
         let requests: Vec<_> = members.map(|member| self.report_of(member.id())).collect();
         task::join_all(requests).await.into_iter().flatten().collect()
     }
@@ -86,7 +84,7 @@ impl LoadSurveys {
                 subject,
                 kind: actor.kind,
                 handled: rates.per_second,
-                refused: rates.refused_per_second,
+                rejected: rates.refused_per_second,
                 busy: rates.busy,
                 waiting: rates.wait.unwrap_or_default().as_secs_f64() * rates.per_second,
             });

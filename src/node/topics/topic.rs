@@ -25,7 +25,7 @@ use crate::error::{Error, Result};
 /// Maximum length of a topic's name in bytes.
 pub const TOPIC_NAME_LEN_MAX: usize = TOPIC_LEN_MAX;
 
-/// An event that a subscriber of a [`Topic`](crate::node::Topic) receives.
+/// An event that a subscriber of a [`Topic`](crate::Topic) receives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicEvent<T> {
     /// A value was published.
@@ -57,7 +57,7 @@ pub enum TopicEvent<T> {
     },
 }
 
-/// A subscription to a [`Topic`](crate::node::Topic). It closes when you drop it or the node stops. With
+/// A subscription to a [`Topic`](crate::Topic). It closes when you drop it or the node stops. With
 /// [`Overflow::Close`](topics::Overflow::Close), it also closes if the subscriber is too slow.
 pub struct TopicSubscription<T> {
     events: Pin<Box<dyn Stream<Item = SubscriptionEvent> + Send>>,
@@ -108,8 +108,7 @@ impl ExchangeGate {
     ) -> Result<PublishReport> {
         let name = parse_name(name)?;
         let exchange = self.open()?;
-        let json =
-            if scope == PublishScope::Retained { json } else { topic_traces::wrap(&self.runtime, json) };
+        let json = if scope == PublishScope::Retained { json } else { topic_traces::wrap(json) };
         if scope == PublishScope::Local {
             let local = exchange.publish_local(&name, json).map_err(topic_error)?;
             return Ok(PublishReport { local, ..PublishReport::default() });

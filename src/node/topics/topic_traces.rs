@@ -4,23 +4,19 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use tumen_actors::call_chain;
-use tumen_actors::node::Runtime;
 use tumen_core::call_chain::CallChain;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::call_header::nested::{unwrap_published, wrap_published};
 use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
-use tumen_core::compat::call_header::{unwrap_published, wrap_published};
 
 tokio::task_local! {
     /// The cause of the message that was read last. Events have no field for it, and may pass any adapter of streams.
     static LAST_READ: Cell<CallChain>;
 }
 
-/// Adds the current trace to a message, if there is a trace, all nodes can read it, and it fits into the message.
-pub(crate) fn wrap(runtime: &Runtime, body: Bytes) -> Bytes {
+/// Adds the current trace to a message, if there is a trace and it fits into the message.
+pub(crate) fn wrap(body: Bytes) -> Bytes {
     let cause = call_chain::cause();
-    if cause.is_empty()
-        || !runtime.snapshots().newest().is_some_and(|snapshot| snapshot.all_have(Feature::TopicTraces))
-    {
+    if cause.is_empty() {
         return body;
     }
     let traced = wrap_published(&cause, &body);

@@ -16,10 +16,10 @@ use tumen_actors::caller::changes;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::{Epoch, PartitionId};
 
-use super::message_names::{Address, Forms, MessageSender, Payload, with_message_name};
+use super::message_names::{MessageSender, Payload, with_message_name};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::message::{AnyMessage, KeyedContent, Message, MessageType, check_key, decode, encode_message};
@@ -108,7 +108,7 @@ impl WorkerClient {
             self.partitions.inherit(&mut options)?;
 
             // `EncodedMessage::send` does the same with a larger future.
-            let reply = if let Some(forms) = encoded.forms.take() {
+            let reply = if let Some(keyed) = encoded.keyed.take() {
                 let message = Payload {
                     id: encoded.id,
                     body: std::mem::take(&mut encoded.body),
@@ -117,13 +117,7 @@ impl WorkerClient {
                 let reply;
                 (reply, encoded.encoding) = self
                     .sender
-                    .call_in_forms(
-                        encoded.target(key.as_ref()),
-                        message,
-                        forms,
-                        encoded.options(options),
-                        None,
-                    )
+                    .call_keyed(encoded.target(key.as_ref()), message, keyed, encoded.options(options), None)
                     .await;
                 reply
             } else {
@@ -177,7 +171,7 @@ pub(crate) struct EncodedMessage {
     pub(crate) body: Bytes,
     pub(crate) message_type: MessageType,
     encoding: Encoding,
-    forms: Option<Box<Forms>>,
+    keyed: Option<Box<KeyedContent>>,
 }
 
 /// The encoded reply to a message.
@@ -214,26 +208,24 @@ impl EncodedMessage {
     fn with_key(sender: &MessageSender, message: &dyn AnyMessage, has_key: bool) -> Result<Self> {
         let message_type = message.message_type();
         let name = message_type.name;
-        let (encoding, Address { id, moved }) = if message_type.is_built_in {
-            (Encoding::Positional, Address { id: MessageId::of(name), moved: None })
+        let (encoding, id) = if message_type.is_built_in {
+            (Encoding::Positional, MessageId::of(name))
         } else {
-            let encoding = sender.runtime().encoding();
-            (encoding, sender.message_address(name, encoding))
+            (Encoding::Named, sender.message_id(name, Encoding::Named))
         };
         let body = encode_message(message, encoding).map_err(|error| error.for_message(name))?;
         let keyed = has_key.then(|| KeyedContent::for_worker(message, encoding)).transpose()?;
-        Ok(Self { id, body, message_type, encoding, forms: Forms::of(keyed, moved) })
+        Ok(Self { id, body, message_type, encoding, keyed })
     }
 
-    /// Wraps a body with field names, whose id all members know.
+    /// Wraps a body with field names.
     pub(super) const fn named(id: MessageId, body: Bytes, message_type: MessageType) -> Self {
-        Self { id, body, message_type, encoding: Encoding::Named, forms: None }
+        Self { id, body, message_type, encoding: Encoding::Named, keyed: None }
     }
 
     /// Returns a copy for a call that has no idempotency key.
     pub(crate) fn copy_without_key(&self) -> Self {
-        let moved = self.forms.as_ref().and_then(|forms| forms.moved);
-        Self { body: self.body.clone(), forms: Forms::of(None, moved), ..*self }
+        Self { body: self.body.clone(), keyed: None, ..*self }
     }
 
     /// The receiver of a call with this key.
@@ -248,28 +240,6 @@ impl EncodedMessage {
         CallOptions { idempotent: options.idempotent || self.message_type.is_idempotent, ..options }
     }
 
-    /// Sends the message without an idempotency key, under each id that a member may know. See
-    /// [`MessageSender::try_paths`].
-    pub(crate) async fn send_with<T, F: Future<Output = T>>(
-        self,
-        sender: &MessageSender,
-        send: impl Fn(MessageId, Bytes) -> F,
-        rejection: fn(&T) -> Option<&CallError>,
-    ) -> T {
-        let Self { id, body, encoding, forms, .. } = self;
-        match forms.and_then(|forms| forms.moved) {
-            None => send(id, body).await,
-            Some(name) => {
-                Box::pin(sender.try_paths(name, encoding, |_, id| send(id, body.clone()), rejection)).await
-            }
-        }
-    }
-
-    /// The message's name, if a member may know it under another id. See [`Address::moved`].
-    pub(crate) fn moved(&self) -> Option<&'static str> {
-        self.forms.as_ref()?.moved
-    }
-
     /// Sends the message and waits for the reply. `position` receives the position on which the reply depends.
     pub(crate) async fn send(
         self,
@@ -279,12 +249,12 @@ impl EncodedMessage {
         position: &Mutex<LogPosition>,
     ) -> EncodedReply {
         let options = self.options(options);
-        let Self { id, body, encoding, forms, .. } = self;
+        let Self { id, body, encoding, keyed, .. } = self;
         let router = sender.runtime().router();
-        let (body, encoding) = match forms {
-            Some(forms) => {
+        let (body, encoding) = match keyed {
+            Some(keyed) => {
                 sender
-                    .call_in_forms(target, Payload { id, body, encoding }, forms, options, Some(position))
+                    .call_keyed(target, Payload { id, body, encoding }, keyed, options, Some(position))
                     .await
             }
             None => (router.call_target(target, id, body, options, Some(position)).await, encoding),

@@ -50,11 +50,7 @@ impl MessageSender {
             return false;
         }
 
-        !M::IS_BUILT_IN
-            && options.idempotency_key.is_none()
-            && self.runtime().encoding() == Encoding::Named
-            && !self.sends_paths()
-            && !trace::is_enabled()
+        !M::IS_BUILT_IN && options.idempotency_key.is_none() && !trace::is_enabled()
     }
 
     /// Prepares a call for which [`Self::sends_locally`] has returned true.

@@ -15,6 +15,7 @@ use crate::node::membership::cluster_view::ClusterView;
 
 /// A partition and the nodes that hold it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Partition {
     /// Id of the partition, for [`Node::call_partition`](crate::Node::call_partition).
     pub id: PartitionId,
@@ -31,6 +32,7 @@ pub struct Partition {
 
 /// Distribution of the partitions. Nodes without replicas are listed with 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionStats {
     /// Number of partitions.
     pub total_partitions: u32,
@@ -44,6 +46,7 @@ pub struct PartitionStats {
 
 /// The nodes that hold a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Replicas {
     /// The primary node. It is `None` in the same cases as [`Partition::primary_node`].
     pub primary_node: Option<NodeName>,

@@ -10,7 +10,6 @@ use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::backup::{KEYS, RENEW};
 use tumen_core::cluster::backup::restore::{CONFIRM, Clear, Confirm};
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::one_entity::RESTORE_ONE;
@@ -159,7 +158,7 @@ impl PartitionClient {
                     let name =
                         self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
                     let name = name.map_or_else(|| partition.to_string(), |partition| partition.name);
-                    return Err(Error::refused(format!(
+                    return Err(Error::runtime_rejection(format!(
                         "the node that serves {name} runs a program that cannot back up {kind}; update all nodes, then retry"
                     )));
                 }
@@ -181,8 +180,6 @@ impl PartitionClient {
         message: MessageId,
         body: Bytes,
     ) -> Result<Bytes> {
-        let can_confirm =
-            self.snapshot().is_some_and(|snapshot| snapshot.oldest_release() >= Release::V0_1_2);
         let begun = Instant::now();
         let mut has_written = false;
         while begun.elapsed() < 2 * RETRY_TIMEOUT {
@@ -191,12 +188,11 @@ impl PartitionClient {
                 if has_written { result.map_err(after_write)? } else { result? };
             has_written = true;
 
-            if !can_confirm
-                || self
-                    .confirm(partition, Confirm { version: ConfigVersion::ZERO, epoch, sequence })
-                    .await
-                    .map_err(after_write)?
-                    == epoch
+            if self
+                .confirm(partition, Confirm { version: ConfigVersion::ZERO, epoch, sequence })
+                .await
+                .map_err(after_write)?
+                == epoch
             {
                 return Ok(reply);
             }
@@ -206,7 +202,7 @@ impl PartitionClient {
 
     /// Waits for the confirmation of a partition's primary, and returns its epoch.
     pub(crate) async fn confirm(&self, partition: PartitionId, request: Confirm) -> Result<Epoch> {
-        let body = encode(&request, Encoding::Positional).map_err(Error::refused)?;
+        let body = encode(&request, Encoding::Positional).map_err(Error::runtime_rejection)?;
         let (reply, _) = self.call_until_served("a restore", partition, CONFIRM, body).await?;
         decode(&reply, Encoding::Positional).map(Epoch).map_err(Error::failed)
     }

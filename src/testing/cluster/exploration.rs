@@ -29,7 +29,7 @@ pub use self::cluster::ExploredCluster;
 use self::journal::Journal;
 pub(super) use self::saboteur::Saboteur;
 use super::{SEED_VARIABLE, Setup, TestCluster, TestClusterBuilder, number_in};
-use crate::node::Builder;
+use crate::builder::Builder;
 
 /// Name of the node through which the test calls.
 pub(super) const CLIENT: &str = "client";

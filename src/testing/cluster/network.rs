@@ -45,7 +45,7 @@ impl TestCluster {
     /// Like [`Self::cut`], but only for the messages in one direction.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         self.note(format_args!("cut from {from} to {to}"));
-        self.state.lock().has_cut_links = true;
+        self.state.lock().has_broken_links = true;
         self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
     }
 
@@ -73,7 +73,7 @@ impl TestCluster {
         self.note(format_args!("heal"));
         self.network.heal_all();
         let mut state = self.state.lock();
-        state.has_cut_links = false;
+        state.has_broken_links = false;
         for member in &mut state.members {
             member.is_isolated = false;
             self.network.thaw(member.node.name());

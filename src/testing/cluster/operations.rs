@@ -146,10 +146,10 @@ impl TestCluster {
         if outlives_nodes {
             possible.push(Operation::RecreateDeploy);
         }
-        if numbers.len() < self.founders + GROWTH_MAX {
+        if numbers.len() < self.first_nodes + GROWTH_MAX {
             possible.push(Operation::ScaleUp);
         }
-        if numbers.len() > self.founders {
+        if numbers.len() > self.first_nodes {
             possible.push(Operation::ScaleDown);
         }
         if !node.admin().shard_sets().is_empty() {

@@ -91,7 +91,7 @@ impl TestCluster {
         let state = self.state.lock();
         let is_faulty =
             |member: &Member| !member.is_running || member.is_isolated || member.disk.is_stalled();
-        let has_fault = state.has_cut_links || has_outage || state.members.iter().any(is_faulty);
+        let has_fault = state.has_broken_links || has_outage || state.members.iter().any(is_faulty);
         let wait = if is_settled { REACT_WITHIN } else { UNSETTLED_FOR };
         if has_fault { state.last_fault_at.elapsed() >= wait } else { is_settled }
     }

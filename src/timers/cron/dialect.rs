@@ -17,7 +17,7 @@ const WEEKDAY: usize = 5;
 /// The times of an expression, and what its author should know about them.
 pub(super) struct Reading {
     pub(super) cron: Cron,
-    /// With [`Remark::Refused`], `cron` is the plain reading.
+    /// With [`Remark::Rejected`], `cron` is the plain reading.
     pub(super) remark: Option<Remark>,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn read(expression: &str) -> Result<Reading, CronError> {
     let plain = parser().build().parse(&split.join(" "))?;
 
     if let Some(reason) = overlong_step(&fields) {
-        return Ok(Reading { cron: plain, remark: Some(Remark::Refused(reason)) });
+        return Ok(Reading { cron: plain, remark: Some(Remark::Rejected(reason)) });
     }
 
     // Quartz has six or seven fields, and needs a `?` as the day of the month if a day of the week is given.
@@ -59,7 +59,7 @@ pub(super) fn read(expression: &str) -> Result<Reading, CronError> {
             return Ok(Reading { cron: plain, remark: Some(Remark::Doubtful(reason)) });
         }
         if !has_question_mark {
-            return Ok(Reading { cron: plain, remark: Some(Remark::Refused(reason)) });
+            return Ok(Reading { cron: plain, remark: Some(Remark::Rejected(reason)) });
         }
         fields[WEEKDAY].clone_into(&mut split[WEEKDAY]);
         let cron = parser().alternative_weekdays(true).build().parse(&split.join(" "))?;
@@ -125,7 +125,7 @@ fn combine_days(either: Cron, both: Cron, day: &str, weekday: &str) -> Reading {
     } else {
         return Reading { cron: either, remark: None };
     };
-    Reading { cron: either, remark: Some(Remark::Refused(reason)) }
+    Reading { cron: either, remark: Some(Remark::Rejected(reason)) }
 }
 
 /// A step from the field's first value, such as `1/2`, is another spelling of `*/2`.

@@ -29,7 +29,7 @@ pub struct Layers {
     /// What each layer knows.
     pub(super) spans: Vec<Span>,
     /// The ranges that a source's replica has abandoned, by source.
-    pub(super) given_up: BTreeMap<usize, KeyRanges>,
+    pub(super) abandoned: BTreeMap<usize, KeyRanges>,
     /// The sources that an earlier restore has used since the last loss of entries, and the rows that it wrote.
     pub(super) used: BTreeMap<usize, OlderRows>,
     cursors: Vec<Cursor>,
@@ -129,7 +129,7 @@ impl Layers {
 
     /// The replica of this source has abandoned the rows that it could not read in these ranges.
     pub fn add_abandoned(&mut self, source: usize, ranges: Vec<KeyRange>) {
-        self.given_up.insert(source, set_of(ranges));
+        self.abandoned.insert(source, set_of(ranges));
     }
 
     /// An earlier restore has used this source.
@@ -140,7 +140,7 @@ impl Layers {
     /// Returns whether any source may have rows that the cluster is missing.
     pub fn has_losses(&self) -> bool {
         let mut origins = self.spans.iter().map(|it| it.until).chain(self.cursors.iter().map(|it| it.origin));
-        !self.given_up.is_empty() || origins.any(|origin| origin.branch.is_some())
+        !self.abandoned.is_empty() || origins.any(|origin| origin.branch.is_some())
     }
 
     /// The least key that is not taken yet.

@@ -142,7 +142,7 @@ impl Sources<'_> {
 
     /// Returns whether a key is absent because a source's replica has abandoned its range.
     fn was_abandoned(&self, key: &[u8], versions: &[Version]) -> bool {
-        let ranges = self.layers.given_up.iter();
+        let ranges = self.layers.abandoned.iter();
         let mut sources = ranges.filter(|(source, ranges)| (self.has)(**source) && ranges.contains(key));
         sources.any(|(source, _)| {
             let spans = self.layers.spans.iter().filter(|span| span.until.source == *source);

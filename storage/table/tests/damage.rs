@@ -145,7 +145,7 @@ fn damage_and_repair(random: &mut SmallRng) -> bool {
 
     let lost = one.missing();
     assert_eq!(Rewrite::begin(&one.table, 1 << 20).is_ok(), lost.is_empty());
-    lost.iter().for_each(|range| assert_eq!(one.table.give_up(range).unwrap(), range.end));
+    lost.iter().for_each(|range| assert_eq!(one.table.abandon(range).unwrap(), range.end));
     other.mend(&one.table.committed(), 6, 6);
     let rewrites = replicas.each_ref().map(|replica| Rewrite::begin(&replica.table, 1 << 20).unwrap());
     write_some(&replicas, &mut intact, 15, random);

@@ -148,7 +148,7 @@ fn a_damaged_file_gives_an_error_or_the_right_rows() {
         assert_eq!(table.damage().is_some(), results.iter().any(Result::is_err));
         Ok(results)
     };
-    let is_refused = |what: &str| {
+    let is_rejected = |what: &str| {
         let results = read().unwrap_or_else(|error| vec![Err(error)]);
         assert!(
             results.iter().all(|it| matches!(it, Ok(true) | Err(TableError::Damaged(_)))),
@@ -157,21 +157,21 @@ fn a_damaged_file_gives_an_error_or_the_right_rows() {
         results.iter().any(Result::is_err)
     };
 
-    assert!(!is_refused("intact"));
-    let mut refused = 0;
+    assert!(!is_rejected("intact"));
+    let mut rejected = 0;
     for place in 0..intact.len() {
         let mut bytes = intact.clone();
         bytes[place] ^= random.random_range(1..=u8::MAX);
         fs::write(&path, bytes).unwrap();
-        refused += usize::from(is_refused(&format!("byte {place} of {}", intact.len())));
+        rejected += usize::from(is_rejected(&format!("byte {place} of {}", intact.len())));
     }
-    assert!(refused > intact.len() / 2, "{refused}");
+    assert!(rejected > intact.len() / 2, "{rejected}");
 
     for len in (0..intact.len()).step_by(100) {
         fs::write(&path, &intact[..len]).unwrap();
-        assert!(is_refused("truncated"));
+        assert!(is_rejected("truncated"));
     }
 
     fs::remove_file(&path).unwrap();
-    assert!(is_refused("removed"));
+    assert!(is_rejected("removed"));
 }

@@ -183,13 +183,13 @@ async fn the_copy_of_a_later_cluster_wins_over_a_survivor() {
     let nodes = leader_first(&cluster, 2);
     cluster.arbiter().cut_off(nodes[1]);
     cluster.kill(nodes[0]).await;
-    let founder = cluster.add_node().await;
+    let bootstrapper = cluster.add_node().await;
     cluster.split(&nodes[1..]);
 
     replaced_within(&cluster, trace("job").fence, 4 * WINDOW).await;
-    assert_eq!(cluster.node(founder).child::<Job>("job").draw().await.unwrap(), 2);
+    assert_eq!(cluster.node(bootstrapper).child::<Job>("job").draw().await.unwrap(), 2);
     sleep(WINDOW).await;
-    cluster.kill(founder).await;
+    cluster.kill(bootstrapper).await;
     cluster.heal();
     cluster.arbiter().heal();
     replaced_within(&cluster, trace("job").fence, 4 * WINDOW).await;

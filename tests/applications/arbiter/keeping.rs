@@ -186,8 +186,8 @@ async fn founders_that_die_during_the_restore_leave_the_copy_whole() {
         sleep(Duration::from_millis(after_ms)).await;
 
         let record = cluster.arbiter().record().unwrap();
-        let is_founder = |pod: &usize| record.contains(&format!("members=127.0.0.1:{}", 7000 + pod));
-        cluster.kill(pods.iter().copied().find(is_founder).unwrap_or(pods[0])).await;
+        let is_bootstrapper = |pod: &usize| record.contains(&format!("members=127.0.0.1:{}", 7000 + pod));
+        cluster.kill(pods.iter().copied().find(is_bootstrapper).unwrap_or(pods[0])).await;
     }
 
     // From its first moment a pod finds the child with its state, or reports that it can't tell.
@@ -375,12 +375,12 @@ async fn a_directory_that_does_not_serve_is_critical_on_every_node() {
 
     // The next cluster has adopted the copy by its first snapshot, and its directories have yet to read it.
     let pods = [cluster.add_node().await, cluster.add_node().await];
-    let founded = async {
+    let bootstrapped = async {
         while pods.iter().all(|pod| cluster.node(*pod).snapshot().is_none()) {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(3 * WINDOW, founded).await.unwrap();
+    timeout(3 * WINDOW, bootstrapped).await.unwrap();
     own.copy.stop();
 
     sleep(10 * SECOND).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use tumen::NotReady;
+use tumen::cluster::NotReady;
 use tumen::testing::TestCluster;
 use tumen_core::ids::ClusterId;
 

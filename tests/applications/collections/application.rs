@@ -250,6 +250,6 @@ pub(crate) async fn assert_contents(cluster: &TestCluster, models: &[Model]) {
             *model
         );
     }
-    let comparison = cluster.any_node().full_sync_everywhere().await.unwrap();
+    let comparison = cluster.any_node().admin().full_sync_everywhere().await.unwrap();
     assert!(comparison.is_equal(), "{comparison:?}");
 }

@@ -139,7 +139,7 @@ impl<T: Job> Yard<T> {
     }
 }
 
-const PLACES: [At; 7] = [At::Queue, At::List, At::Key(1), At::Key(2), At::Pairs, At::Vec, At::Field];
+const SLOTS: [At; 7] = [At::Queue, At::List, At::Key(1), At::Key(2), At::Pairs, At::Vec, At::Field];
 
 #[derive(Debug)]
 struct Case {
@@ -154,7 +154,7 @@ fn case(filled: &[At], moves: &[Move]) -> Case {
 }
 
 fn pairs_of_places() -> impl Iterator<Item = (At, At)> {
-    PLACES.into_iter().flat_map(|from| PLACES.map(|to| (from, to)))
+    SLOTS.into_iter().flat_map(|from| SLOTS.map(|to| (from, to)))
 }
 
 fn version<T: Job>(node: Builder) -> Builder {
@@ -227,7 +227,7 @@ async fn unknown_data_follows_a_job_between_any_two_places() {
             filled: vec![from],
             calls: vec![vec![Take(from), Put(to)], vec![], vec![Take(to), Put(At::Key(9))]],
         });
-        let copies = PLACES.map(|to| case(&[At::Key(9)], &[Move::Copy(9), Put(to)]));
+        let copies = SLOTS.map(|to| case(&[At::Key(9)], &[Move::Copy(9), Put(to)]));
         assert_eq!(refused_of(cases.chain(copies), job).await, NONE);
     }
 }

@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tumen::cluster::NodeName;
+use tumen::partitions::PartitionId;
 use tumen::prelude::*;
 use tumen::supervision::ActorId;
 use tumen::testing::{Injection, TestCluster};
-use tumen::{NodeName, PartitionId};
 
 use crate::SECOND;
 

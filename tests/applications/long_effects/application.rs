@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::StreamExt;
 use tokio::time::{sleep, timeout};
+use tumen::entity::EventId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, EffectContextOf, EventId, Watched};
+use tumen::{Builder, EffectContextOf, Watched};
 
 use crate::SECOND;
 

@@ -78,6 +78,12 @@ impl Account {
         Ok(cx.entity::<Self>(payer).withdraw(1).await? + 1)
     }
 
+    #[http]
+    async fn pay_and_close(&mut self, cx: &mut EntityContext<Self>, payee: String) -> Result<(), BankError> {
+        cx.entity::<Self>(payee).deposit("10".into(), "1".into()).await?;
+        Err(BankError::Closed)
+    }
+
     fn state(&self) -> (u64, u32) {
         (self.balance, self.attempts)
     }
@@ -128,10 +134,7 @@ async fn a_typed_error_rolls_back_and_reaches_callers_on_all_nodes() -> Result<(
         let error = account.withdraw(5).await.unwrap_err();
         assert!(matches!(error, BankError::Insufficient { balance: 3 }), "{error:?}");
         let error = Error::from(error);
-        assert_eq!(
-            (error.code(), error.changed(), error.is_safe_to_retry()),
-            ("rejected", Some(false), false)
-        );
+        assert_eq!((error.code(), error.changed(), error.is_safe_to_retry()), ("rejected", None, false));
         assert_eq!(error.to_string(), "the balance is only 3");
         assert_eq!(account.state().await?, (3, 1));
     }
@@ -142,18 +145,15 @@ async fn a_typed_error_rolls_back_and_reaches_callers_on_all_nodes() -> Result<(
 
 #[tokio::test]
 async fn an_idempotency_key_keeps_a_typed_error_through_a_failover() -> Result<()> {
-    for old_format in [false, true] {
-        let cluster = TestCluster::new(3).seed(1);
-        let cluster = if old_format { cluster.old_format() } else { cluster }.start(bank).await;
-        let key = IdempotencyKey::new("rent").unwrap();
-        let withdraw =
-            async || cluster.any_node().entity::<Account>("ann").with_idempotency_key(key).withdraw(5).await;
-        assert!(matches!(withdraw().await, Err(BankError::Insufficient { balance: 0 })));
-        cluster.node(0).entity::<Account>("ann").deposit("9".into(), "1".into()).await?;
-        cluster.crash(cluster.primary_of("ann")).await;
-        assert!(matches!(withdraw().await, Err(BankError::Insufficient { balance: 0 })));
-        assert_eq!(cluster.any_node().entity::<Account>("ann").state().await?, (9, 1));
-    }
+    let cluster = TestCluster::new(3).seed(1).start(bank).await;
+    let key = IdempotencyKey::new("rent").unwrap();
+    let withdraw =
+        async || cluster.any_node().entity::<Account>("ann").with_idempotency_key(key).withdraw(5).await;
+    assert!(matches!(withdraw().await, Err(BankError::Insufficient { balance: 0 })));
+    cluster.node(0).entity::<Account>("ann").deposit("9".into(), "1".into()).await?;
+    cluster.crash(cluster.primary_of("ann")).await;
+    assert!(matches!(withdraw().await, Err(BankError::Insufficient { balance: 0 })));
+    assert_eq!(cluster.any_node().entity::<Account>("ann").state().await?, (9, 1));
     Ok(())
 }
 
@@ -235,7 +235,6 @@ async fn a_text_never_passes_for_a_typed_error_and_a_large_value_becomes_one() {
     let cluster = TestCluster::new(1).seed(1).start(bank).await;
     let account = cluster.node(0).entity::<Account>("ann");
     let lookalike = r#"typed error {"message":"m","type":"BankError","status":409,"value":"Closed"}"#;
-    assert!(matches!(CallError::Rejected(lookalike.into()).into(), Error::Typed(_)));
     assert!(matches!(
         account.refuse(lookalike.into(), false).await,
         Err(Error::Call(CallError::Rejected(_)))
@@ -244,4 +243,62 @@ async fn a_text_never_passes_for_a_typed_error_and_a_large_value_becomes_one() {
     let large = account.refuse("x".repeat(70_000), true).await;
     assert!(matches!(large, Err(Error::Call(CallError::Rejected(_)))));
     assert_fails(large, "is no rate");
+}
+
+#[tokio::test]
+async fn a_typed_rejection_after_a_nested_change_never_says_that_nothing_changed() -> Result<()> {
+    let cluster = TestCluster::new(3).seed(1).start(bank).await;
+    for node in 0..3 {
+        let error =
+            cluster.node(node).entity::<Account>("ann").pay_and_close("bob".into()).await.unwrap_err();
+        assert!(matches!(error, BankError::Closed), "{error:?}");
+        assert_eq!(Error::from(error).changed(), None);
+
+        let (_, body) =
+            http(&cluster, node, "POST /entities/account/ann/pay_and_close", &[], r#"{"payee":"bob"}"#).await;
+        assert!(body.contains(r#""changed":null"#) && body.contains("BankError"), "{body}");
+    }
+    assert_eq!(cluster.node(0).entity::<Account>("bob").state().await?, (60, 6));
+    Ok(())
+}
+
+/// Records `changed()` of its effects' errors.
+#[derive(Default, Serialize, Deserialize)]
+struct Payout {
+    errors: Vec<(String, Option<bool>)>,
+}
+
+#[tumen::entity("payout")]
+impl Payout {
+    fn begin(&mut self, cx: &mut EntityContext<Self>, payee: Option<String>) -> Result<()> {
+        cx.effect().pay(payee)
+    }
+
+    #[effect(then = paid)]
+    async fn pay(cx: &tumen::EffectContext, payee: Option<String>) -> Result<()> {
+        if let Some(payee) = payee {
+            cx.node_handle().entity::<Account>(payee).deposit("10".into(), "1".into()).await?;
+        }
+        Err(Error::rejected("declined"))
+    }
+
+    fn paid(&mut self, result: Result<()>) {
+        self.errors.extend(result.err().map(|error| (error.code().to_owned(), error.changed())));
+    }
+
+    fn errors(&self) -> Vec<(String, Option<bool>)> {
+        self.errors.clone()
+    }
+}
+
+#[tokio::test]
+async fn the_rejection_of_an_effect_is_in_doubt_only_after_a_change() -> Result<()> {
+    let cluster = TestCluster::new(3).seed(1).start(|node| bank(node).register::<Payout>()).await;
+    for (key, payee, changed) in [("a", None, Some(false)), ("b", Some("bob".to_owned()), None)] {
+        let payout = cluster.node(0).entity::<Payout>(key);
+        payout.begin(payee).await?;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        assert_eq!(payout.errors().await?, [("rejected".to_owned(), changed)]);
+    }
+    Ok(())
 }

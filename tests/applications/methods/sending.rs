@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use tumen::entity::{EventId, Returned};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, CallOptions, EventId, IdempotencyKey, Returned, Watched};
+use tumen::{Builder, CallOptions, IdempotencyKey, Watched};
 
 use crate::SECOND;
 use crate::http_client::HttpClient;

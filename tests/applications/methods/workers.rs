@@ -6,7 +6,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, ReplyTo, StoredState};
+use tumen::worker::StoredState;
+use tumen::{Builder, ReplyTo};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};

@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tumen::Builder;
+use tumen::admin::MessageBacklog;
+use tumen::entity::Returned;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, MessageBacklog, Returned};
 use tumen_actors::call_chain::current;
 
 use crate::SECOND;

@@ -4,8 +4,6 @@ use tokio::time::sleep;
 use tumen::shards::Mapping;
 use tumen::testing::TestCluster;
 use tumen::{Builder, ChildSpec};
-use tumen_actors::node::Event;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::Name;
 use tumen_core::names::children::shards;
 
@@ -100,120 +98,19 @@ async fn a_backup_with_another_mapping_is_rejected() {
 }
 
 #[tokio::test]
-async fn older_nodes_can_neither_read_nor_replace_the_set() {
+async fn a_set_with_another_mapping_keeps_its_stored_form_and_can_be_removed() {
     let cluster = start(3, Mapping::Consistent).await;
     let set = Name::new("orders").unwrap();
     let node = cluster.node(0);
     let table = node.runtime().names().table();
     let stored = table.meta(&shards::key_of(&set)).unwrap().value;
     assert!(tumen_core::encoding::decode::<shards::Record>(&stored).is_err());
-    assert!(table.claim(&set).is_some());
 
     assert_eq!(table.count(b"", |_, _| true), 4);
-    assert_fails(node.terminate_child("orders").await, "set of shards");
     assert_fails(node.child::<Consumer>("orders").url().await, "nothing is registered");
 
     cluster.deploy(plain);
     cluster.rolling_restart().await;
     cluster.node(0).admin().remove_shard_set("orders").await.unwrap();
-    assert!(cluster.node(0).runtime().names().table().claim(&set).is_none());
-}
-
-fn older(node: Builder) -> Builder {
-    plain(node).hide_feature(Feature::ShardMappings)
-}
-
-fn is_member(cluster: &TestCluster, number: usize) -> bool {
-    cluster.node(0).snapshot().is_some_and(|it| it.names(cluster.node(number).runtime().id()))
-}
-
-/// Restarts node 2 as an older one, and checks that it stays outside and learns why.
-async fn assert_older_node_is_refused(cluster: &TestCluster) {
-    cluster.deploy(older);
-    cluster.restart(2).await;
-    let mut events = cluster.node(2).runtime().events();
-    sleep(8 * SECOND).await;
-
-    assert!(!is_member(cluster, 2));
-    let mut reasons = String::new();
-    while let Ok(event) = events.try_recv() {
-        assert!(!matches!(event, Event::NodeUp { .. }), "{event:?}");
-        if let Event::SessionRefused { refusal, .. } = event {
-            reasons += &refusal.to_string();
-        }
-    }
-    assert!(
-        reasons.contains("`consistent`, which node-2 would misread; start it with tumen 0.1.9"),
-        "{reasons}"
-    );
-}
-
-#[tokio::test]
-async fn an_older_node_joins_only_after_the_set_is_removed() {
-    let cluster = start(3, Mapping::Consistent).await;
-    sleep(SECOND).await;
-    assert_older_node_is_refused(&cluster).await;
-    cluster.stop(2).await;
-    assert_maps_by(&cluster, Mapping::Consistent).await;
-
-    cluster.deploy(plain);
-    cluster.restart_all().await;
-    cluster.rolling_restart().await;
-    cluster.node(0).admin().remove_shard_set("orders").await.unwrap();
-    sleep(SECOND).await;
-    cluster.deploy(older);
-    cluster.restart(2).await;
-    cluster.settle().await;
-    assert!(is_member(&cluster, 2));
-}
-
-#[tokio::test]
-async fn an_older_node_is_rejected_after_a_crash_of_all_nodes() {
-    let cluster = TestCluster::new(3).seed(1).disks().start(setup(Mapping::Consistent)).await;
-    cluster.wait_for_shards().await;
-    sleep(2 * SECOND).await;
-    cluster.kill_all().await;
-
-    // Alone, this node has no leader and no table of names.
-    cluster.restart(0).await;
-    assert_older_node_is_refused(&cluster).await;
-}
-
-#[tokio::test]
-async fn a_node_that_missed_the_removal_joins_older_nodes() {
-    let cluster = TestCluster::new(3).seed(1).disks().start(setup(Mapping::Consistent)).await;
-    cluster.wait_for_shards().await;
-    cluster.deploy(plain);
-    cluster.rolling_restart().await;
-    cluster.stop(2).await;
-    cluster.node(0).admin().remove_shard_set("orders").await.unwrap();
-    sleep(2 * SECOND).await;
-
-    cluster.deploy(older);
-    for number in [0, 1] {
-        cluster.restart(number).await;
-        sleep(10 * SECOND).await;
-    }
-    cluster.deploy(plain);
-    cluster.restart_all().await;
-    assert!(is_member(&cluster, 2));
-}
-
-#[tokio::test]
-async fn the_set_waits_until_all_members_know_its_mapping() {
-    let cluster = TestCluster::new(3).seed(1).start(older).await;
-    cluster.deploy(setup(Mapping::Consistent));
-    for number in [0, 1] {
-        cluster.restart(number).await;
-        sleep(10 * SECOND).await;
-    }
-    let cause = reason(&cluster, 0, "actor_fails_to_start").unwrap();
-    assert!(cause.contains("needs tumen 0.1.9 on all nodes; upgrade node-2 first"), "{cause}");
-    let key = shards::key_of(&Name::new("orders").unwrap());
-    assert_eq!(cluster.node(0).runtime().names().table().meta(&key), None);
-
-    cluster.restart(2).await;
-    cluster.settle().await;
-    cluster.wait_for_shards().await;
-    assert_maps_by(&cluster, Mapping::Consistent).await;
+    assert!(cluster.node(0).runtime().names().table().meta(&shards::key_of(&set)).is_none());
 }

@@ -143,7 +143,7 @@ async fn a_rebalance_spreads_the_children_after_a_deploy() {
     let cluster = TestCluster::new(3).seed(6).start(|node| setup(node).register::<Plain>()).await;
     for number in 0..120 {
         let placing = ["uniform", "uniform", "least_loaded", "random"][number % 4];
-        let spec = tumen::names::ChildSpec::new().placed_by(placing);
+        let spec = tumen::ChildSpec::new().placed_by(placing);
         cluster.node(0).start_child_with::<Plain>(number.to_string(), String::new(), spec).await.unwrap();
     }
     cluster.restart(2).await;

@@ -1,7 +1,8 @@
 //! The saved state of a child.
 
 use tokio::time::sleep;
-use tumen::names::{ChildSpec, VALUE_LEN_MAX};
+use tumen::ChildSpec;
+use tumen::names::VALUE_LEN_MAX;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 

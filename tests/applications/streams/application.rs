@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tumen::Builder;
 use tumen::prelude::*;
-use tumen::streams::{ReplyStream, StreamTo};
+use tumen::streams::ReplyStream;
+use tumen::{Builder, StreamTo};
 
 pub(super) fn setup(node: Builder) -> Builder {
     let node = node.partitions(4).register::<Room>().register::<Feed>().register::<Ledger>();

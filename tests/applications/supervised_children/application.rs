@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
+use tumen::Builder;
+use tumen::cluster::NodeName;
 use tumen::prelude::*;
 use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
-use tumen::{Builder, NodeName};
 
 use crate::SECOND;
 

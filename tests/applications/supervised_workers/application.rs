@@ -209,6 +209,6 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-pub(crate) fn is_troubled(node: &Node, kind: &str, detail: &str) -> bool {
+pub(crate) fn is_unhealthy(node: &Node, kind: &str, detail: &str) -> bool {
     node.admin().troubled_actors().iter().any(|actor| actor.kind == kind && actor.detail.contains(detail))
 }

@@ -80,11 +80,11 @@ async fn a_stuck_worker_is_named_and_restarts_at_its_limit_or_on_request() {
     let node = cluster.node(0);
     node.call("k", Run(Act::Nothing)).await.unwrap();
     node.call("k", Later(Act::Hang)).await.unwrap();
-    let named = until("it is named", || is_troubled(&node, "ledger", "Add"));
+    let named = until("it is named", || is_unhealthy(&node, "ledger", "Add"));
     let (limited, ()) = tokio::join!(node.call_with("k", Add(1, Act::Hang), patiently(&node)), named);
     assert_fails(limited, "within 14s");
     assert_eq!(node.call("k", Read(false)).await.unwrap(), 1);
-    assert!(is_troubled(&node, "plain", "timer"), "{:?}", node.admin().troubled_actors());
+    assert!(is_unhealthy(&node, "plain", "timer"), "{:?}", node.admin().troubled_actors());
     for partition in 0..PARTITIONS {
         node.admin().restart_actor(ActorId::worker("plain", partition)).await.unwrap();
     }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
+use tumen::cluster::NodeName;
 use tumen::prelude::*;
 use tumen::supervision::ActorId;
 use tumen::tasks::Handles;
 use tumen::testing::TestCluster;
-use tumen::{Builder, CallError, Myself, NodeName};
+use tumen::{Builder, CallError, Myself};
 
 use crate::{SECOND, assert_fails};
 
@@ -281,8 +282,8 @@ pub(crate) async fn a_failing_task_restarts_its_owner(role: Role) {
     outside(|it| it.at_start = Some(Job::Fail));
     scene.order(Order::Spawn(Job::Fail)).await.unwrap();
     sleep(12 * SECOND).await;
-    let troubles = format!("{:?}", scene.cluster.node(0).admin().troubled_actors());
-    assert!(troubles.contains("the source is gone"), "{troubles}");
+    let problems = format!("{:?}", scene.cluster.node(0).admin().troubled_actors());
+    assert!(problems.contains("the source is gone"), "{problems}");
     assert!(outside(|it| it.starts.len()) < 20, "the pauses grow");
 }
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
-use tumen::Builder;
-use tumen::names::{ChildSpec, Restart};
+use tumen::names::Restart;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
+use tumen::{Builder, ChildSpec};
 
 use crate::SECOND;
 

@@ -4,11 +4,13 @@ use std::cell::RefCell;
 
 use futures_util::FutureExt;
 use tokio::time::{sleep, timeout};
-use tumen::names::{ChildSpec, Reason};
+use tumen::names::Reason;
+use tumen::node::Subscription;
 use tumen::prelude::*;
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef};
 use tumen::testing::TestCluster;
-use tumen::{Down, GroupEvent, Subscription};
+use tumen::topics::GroupEvent;
+use tumen::{ChildSpec, Down};
 
 use super::{Crash, Join, Owner, Rule, expect, host_of, plant, setup};
 use crate::SECOND;

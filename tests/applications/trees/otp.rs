@@ -1,7 +1,8 @@
 //! Cases that OTP tests for its supervisor, and the differences that the reference of supervision lists.
 
 use tokio::time::{Instant, sleep};
-use tumen::names::{ChildSpec, Reason, Restart};
+use tumen::ChildSpec;
+use tumen::names::{Reason, Restart};
 use tumen::prelude::*;
 use tumen::supervision::{ActorId, Supervision, TreeQuery};
 use tumen::testing::{Hook, Injection, TestCluster};

@@ -4,9 +4,10 @@
 
 use futures_util::{Stream, StreamExt};
 use tokio::time::sleep;
+use tumen::entity::EntityEvents;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, EntityEvents, Watched};
+use tumen::{Builder, Watched};
 
 use crate::SECOND;
 use crate::http_client::http;

@@ -85,14 +85,14 @@ impl Operator {
     /// Runs each command in the advice that is due now, at the first node that accepts it.
     fn follow(&mut self, cluster: &Cluster, advice: &str) {
         for command in commands_in(advice).filter(|command| !command.starts_with(RESTORE)) {
-            let gives_up =
+            let accepts_loss =
                 CONFIRMED.iter().any(|it| command.starts_with(it)) && !command.contains("--dry-run");
-            let command = if gives_up { format!("{command} --yes") } else { command.to_owned() };
+            let command = if accepts_loss { format!("{command} --yes") } else { command.to_owned() };
             for node in 0..cluster.len() {
                 let result = run(cluster, node, &command);
                 eprintln!("  tumen {command} at node-{}: {:.600}", node + 1, format!("{result:?}"));
                 let (Ok(printed) | Err(printed)) = &result;
-                if gives_up {
+                if accepts_loss {
                     self.told += printed;
                     self.note_restores(printed);
                 }

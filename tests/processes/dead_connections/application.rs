@@ -10,10 +10,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use ractor::{ActorProcessingErr, pg};
 use tokio::time::{sleep, timeout};
-use tumen::TopicEvent;
 use tumen::config::LogFormat;
 use tumen::prelude::*;
-use tumen::streams::StreamTo;
+use tumen::{StreamTo, TopicEvent};
 use tumen_actors::transport::{BulkStream, LaneError, Service};
 
 /// If this variable is set, the nodes also use `ractor::pg`, which gives their control lanes a bypass.

@@ -7,8 +7,9 @@ use std::io::BufRead;
 
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
+use tumen::Mode;
 use tumen::prelude::*;
-use tumen::{Mode, Replicated};
+use tumen::worker::Replicated;
 
 /// The common interface of the versions.
 pub trait Item: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
@@ -211,7 +212,7 @@ async fn answer<I: Item>(node: &Node, line: &str) -> String {
                 .await;
             "filled".to_owned()
         }
-        "compare" => match node.full_sync_everywhere().await {
+        "compare" => match node.admin().full_sync_everywhere().await {
             Ok(compared) if compared.is_equal() => "equal".to_owned(),
             other => format!("{other:?}"),
         },

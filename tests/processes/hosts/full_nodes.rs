@@ -48,14 +48,14 @@ fn assert_running(cluster: &Cluster) {
 /// Writes until a write is rejected, and returns the stored keys.
 fn fill(cluster: &Cluster) -> Vec<usize> {
     in_parallel(5000, |key| {
-        let mut refused_since = None;
+        let mut rejected_since = None;
         let value = value(key);
         wait_until("a write is stored or refused", PATIENCE, || {
             assert_running(cluster);
             let answer = cluster.http.put(&cluster.node(key % 3).http, &format!("/kv/{key}"), &value)?;
             match answer.status {
                 201 | 204 => Ok(true),
-                507 if refused_since.get_or_insert_with(Instant::now).elapsed() > REFUSED_FOR => Ok(false),
+                507 if rejected_since.get_or_insert_with(Instant::now).elapsed() > REFUSED_FOR => Ok(false),
                 _ => Err(answer.text()),
             }
         })

@@ -8,9 +8,10 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::{StreamExt, stream};
+use tumen::Mode;
 use tumen::kv::{Get, Put, Value};
 use tumen::prelude::*;
-use tumen::{Backup, Mode, Replicated};
+use tumen::worker::{Backup, Replicated};
 
 /// Environment variable that adds a kind of worker without backup support.
 pub const WITH_NOTES: &str = "BACKUP_WITH_NOTES";

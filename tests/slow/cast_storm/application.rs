@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time::{Instant, advance, sleep};
+use tumen::CallOptions;
+use tumen::cluster::NodeName;
 use tumen::names::FencingToken;
 use tumen::prelude::*;
 use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
-use tumen::{CallOptions, NodeName};
 
 use crate::http_client::HttpClient;
 

@@ -3,8 +3,9 @@
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tumen::Watched;
 use tumen::collections::Key;
-use tumen::{EventId, Watched};
+use tumen::entity::EventId;
 
 use super::*;
 use crate::http_client::{HttpClient, http};

@@ -4,10 +4,11 @@ use std::cell::Cell;
 
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
+use tumen::Builder;
 use tumen::index::Index;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, StoredState};
+use tumen::worker::StoredState;
 
 use super::keys;
 use crate::http_client::http;
@@ -122,13 +123,13 @@ async fn health_is_degraded_while_only_some_nodes_have_an_index() {
         |number| cluster.node(number).health().reasons.iter().any(|it| it.code() == "indexes_not_ready");
     cluster.deploy(|node| with_index(node, Some(WEIGHT)));
 
-    for (number, is_refused) in [(0, true), (1, false)] {
+    for (number, is_rejected) in [(0, true), (1, false)] {
         cluster.restart(number).await;
         cluster.settle().await;
         sleep(3 * SECOND).await;
 
-        assert_eq!(WEIGHT.find(&cluster.node(0), ..).await.is_err(), is_refused);
-        assert_eq!([is_reported(0), is_reported(1)], [is_refused; 2]);
+        assert_eq!(WEIGHT.find(&cluster.node(0), ..).await.is_err(), is_rejected);
+        assert_eq!([is_reported(0), is_reported(1)], [is_rejected; 2]);
     }
 }
 
@@ -192,16 +193,4 @@ async fn a_migration_and_a_changed_body_rebuild_the_index() {
     assert_eq!(keys(GRAMS.find(&node, 1000)).await, "0");
     assert_eq!(keys(node.find::<Cheap>().by_price(2000)).await, "0");
     assert_fails(node.find::<Dear>().by_price(..).await, "another version");
-}
-
-#[tokio::test]
-async fn an_index_waits_for_the_switch_of_formats() {
-    let cluster = TestCluster::new(1).seed(5).old_format().start(|node| with_index(node, Some(WEIGHT))).await;
-    let node = cluster.node(0);
-    node.entity::<Parcel>("a").weigh(7, 0).await.unwrap();
-    assert_fails(WEIGHT.find(&node, 7).await, "tumen cluster upgrade");
-
-    cluster.upgrade().await;
-    cluster.wait_for_indexes().await;
-    assert_eq!(keys(WEIGHT.find(&node, 7)).await, "a");
 }

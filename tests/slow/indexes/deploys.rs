@@ -4,9 +4,10 @@ use std::cell::Cell;
 
 use futures_util::future::{join, try_join_all};
 use tokio::time::sleep;
+use tumen::Builder;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, StoredState};
+use tumen::worker::StoredState;
 
 use crate::{SECOND, assert_fails};
 
@@ -146,7 +147,7 @@ impl Desk {
 
     /// Returns the rejections, and panics at a wrong count.
     async fn ask_all(&self) -> Vec<String> {
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         for (number, release) in self.releases.iter().enumerate() {
             let Some(asked) = release.get() else { continue };
             let node = self.cluster.node(number);
@@ -160,27 +161,27 @@ impl Desk {
             };
             match count {
                 Ok(count) => assert_eq!(count, OPEN, "node {number} of {:?}", self.releases),
-                Err(err) if release.get().is_some() => refusals.push(format!("node {number}: {err}")),
+                Err(err) if release.get().is_some() => rejections.push(format!("node {number}: {err}")),
                 Err(_) => {}
             }
         }
-        refusals
+        rejections
     }
 
     /// Returns the rejections of lookups during an event. `is_written`: tickets change their values, but not the count.
     async fn beside_lookups(&self, is_written: bool, event: impl Future) -> Vec<String> {
         let has_ended = Cell::new(false);
         let asking = async {
-            let mut refusals = Vec::new();
+            let mut rejections = Vec::new();
             while !has_ended.get() {
-                refusals.extend(self.ask_all().await);
+                rejections.extend(self.ask_all().await);
                 if is_written {
                     let number = self.cluster.random(TICKETS as usize) as u64;
                     drop(put(self.cluster.any_node(), number, self.cluster.random(1000) as u64).await);
                 }
                 sleep(SECOND / 8).await;
             }
-            refusals
+            rejections
         };
         let happening = async {
             event.await;
@@ -211,8 +212,11 @@ async fn nodes_with_different_versions_of_the_states_reject_each_other() {
     let desk = Desk::start(1).await;
     desk.beside_lookups(false, desk.restart(0, Release::Migrated)).await;
     sleep(2 * SECOND).await;
-    let refusals = desk.ask_all().await;
-    assert!(refusals.len() == 3 && refusals.iter().all(|it| it.contains("Change an index")), "{refusals:?}");
+    let rejections = desk.ask_all().await;
+    assert!(
+        rejections.len() == 3 && rejections.iter().all(|it| it.contains("Change an index")),
+        "{rejections:?}"
+    );
     assert!(desk.is_reported());
 
     desk.beside_lookups(false, desk.deploy(Release::Migrated)).await;
@@ -226,8 +230,11 @@ async fn reordered_variants_give_no_wrong_count_in_a_canary_its_rollback_or_a_de
     desk.beside_lookups(true, desk.restart(0, Release::Reordered)).await;
     desk.beside_lookups(true, sleep(2 * SECOND)).await;
     // All partitions have built the index, each for its own program.
-    let refusals = desk.ask_all().await;
-    assert!(refusals.len() == 3 && refusals.iter().all(|it| it.contains("other values")), "{refusals:?}");
+    let rejections = desk.ask_all().await;
+    assert!(
+        rejections.len() == 3 && rejections.iter().all(|it| it.contains("other values")),
+        "{rejections:?}"
+    );
     assert!(desk.is_reported());
 
     desk.beside_lookups(true, desk.restart(0, Release::First)).await;

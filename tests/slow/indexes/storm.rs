@@ -12,7 +12,8 @@ use tokio::time::sleep;
 use tumen::index::{Index, Lookup};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, Mode, StoredState};
+use tumen::worker::StoredState;
+use tumen::{Builder, Mode};
 
 use super::builds::{DOUBLED, Parcel, WEIGHT, with_index};
 use crate::SECOND;

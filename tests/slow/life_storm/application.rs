@@ -12,11 +12,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::shards::Shard;
 use tumen::supervision::Supervision;
-use tumen::{Builder, EffectContext, Myself, StreamTo};
+use tumen::{Builder, ChildSpec, EffectContext, Myself, StreamTo};
 
 use super::Platform;
 use super::changes::{Fault, Till, transfer};

@@ -92,7 +92,8 @@ impl Life {
     }
 
     async fn upload(&self, subject: &str, id: u64, records: &str) {
-        self.request(&format!("POST /backup/{subject}?restore={id}&existing=replace"), records).await;
+        let existing = if subject.starts_with("kinds/") { "" } else { "&existing=replace" };
+        self.request(&format!("POST /backup/{subject}?restore={id}{existing}"), records).await;
     }
 
     async fn request(&self, line: &str, body: &str) -> String {

@@ -2,8 +2,9 @@
 
 use futures_util::StreamExt;
 use tokio::time::timeout;
+use tumen::entity::EventId;
 use tumen::prelude::*;
-use tumen::{EffectContextOf, EventId, Watched};
+use tumen::{EffectContextOf, Watched};
 
 use super::Life;
 use super::plan::{Loss, Service, Terms};

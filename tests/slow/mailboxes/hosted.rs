@@ -1,6 +1,6 @@
 //! The mailboxes and handlers of hosted actors.
 
-use tumen::HostedActor;
+use tumen::names::HostedActor;
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, ActorStatus, RpcReplyPort};
 use tumen::supervision::{ActorId, Supervision};
 

@@ -364,13 +364,13 @@ async fn wait_for_three_replicas(cluster: &TestCluster) {
 fn transfer_events(
     cluster: &TestCluster,
     number: usize,
-) -> (tumen::NodeName, broadcast::Receiver<TransferEvent>) {
+) -> (tumen::cluster::NodeName, broadcast::Receiver<TransferEvent>) {
     let node = cluster.node(number);
     (node.name().clone(), node.runtime().replication().transfer_events())
 }
 
 /// Number of the users' states that a node has sent.
-fn sent_states((node, events): &mut (tumen::NodeName, broadcast::Receiver<TransferEvent>)) -> f64 {
+fn sent_states((node, events): &mut (tumen::cluster::NodeName, broadcast::Receiver<TransferEvent>)) -> f64 {
     let mut sent_len = 0;
     while !events.is_empty() {
         if let TransferEvent::Finished { handover, bytes, .. } = events.try_recv().unwrap()

@@ -119,10 +119,10 @@ async fn add_three(node: &Node, has_methods: bool, key: &str) -> Result<u64> {
 }
 
 /// With `sends_paths`, nodes send the ids that 0.1.1 knows.
-async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
+#[tokio::test]
+async fn a_hand_written_entity_gets_methods_and_goes_back() -> Result<()> {
     let version = move |has_methods: bool| {
         move |node: Builder| {
-            let node = if sends_paths { node.send_message_paths() } else { node };
             if has_methods { node.register::<Account>() } else { hand_written(node) }
         }
     };
@@ -144,16 +144,6 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
     }
     cluster.assert_invariants();
     Ok(())
-}
-
-#[tokio::test]
-async fn a_hand_written_entity_gets_methods_and_goes_back() -> Result<()> {
-    deploy_methods_and_take_them_back(false).await
-}
-
-#[tokio::test]
-async fn it_does_so_with_the_ids_of_0_1_1() -> Result<()> {
-    deploy_methods_and_take_them_back(true).await
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -181,7 +171,7 @@ impl Tally {
         self.0
     }
 
-    fn migrate(_version: u32, state: tumen::StoredState<'_>) -> Result<Self> {
+    fn migrate(_version: u32, state: tumen::worker::StoredState<'_>) -> Result<Self> {
         Ok(Self(10 * state.read::<Counter>()?.0))
     }
 }

@@ -187,12 +187,9 @@ async fn add_by_hand(node: &Node, key: &str) -> Result<u64> {
 }
 
 /// With `sends_paths`, nodes send the ids that 0.1.1 knows.
-async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
-    let version = move |has_methods: bool| {
-        move |node: Builder| {
-            register(if sends_paths { node.send_message_paths() } else { node }.partitions(6), has_methods)
-        }
-    };
+#[tokio::test]
+async fn hand_written_workers_and_children_get_methods_and_go_back() -> Result<()> {
+    let version = move |has_methods: bool| move |node: Builder| register(node.partitions(6), has_methods);
     let cluster = TestCluster::new(3).seed(1).start(version(false)).await;
     let mut tally = 7;
     for key in KEYS {
@@ -222,16 +219,6 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
     }
     cluster.assert_invariants();
     Ok(())
-}
-
-#[tokio::test]
-async fn hand_written_workers_and_children_get_methods_and_go_back() -> Result<()> {
-    deploy_methods_and_take_them_back(false).await
-}
-
-#[tokio::test]
-async fn they_do_so_with_the_ids_of_0_1_1() -> Result<()> {
-    deploy_methods_and_take_them_back(true).await
 }
 
 /// The next version of [`Sum`], whose query has become a handler.

@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 
 use futures_util::StreamExt;
+use tumen::Watched;
 use tumen::collections::{List, Map, Queue};
-use tumen::{EventId, Watched};
+use tumen::entity::EventId;
 
 use super::*;
 

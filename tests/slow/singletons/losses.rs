@@ -1,7 +1,7 @@
 //! Recoveries, accepted losses and new clusters.
 
 use tokio::time::sleep;
-use tumen::PartitionId;
+use tumen::partitions::PartitionId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;

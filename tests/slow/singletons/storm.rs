@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use tokio::time::sleep;
-use tumen::PartitionId;
+use tumen::partitions::PartitionId;
 use tumen::testing::TestCluster;
 use tumen_core::names::{Name, directories, directory_of};
 

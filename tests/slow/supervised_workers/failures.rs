@@ -14,7 +14,7 @@ async fn sound_kinds_serve_while_a_start_fails_panics_or_hangs() {
         let error = node.call("k", Add(1, Act::Nothing)).await.unwrap_err();
         assert!(matches!(error, Error::NotRunning(_)) && error.changed() == Some(false), "{error}");
         cluster.advance(120 * SECOND).await;
-        until(text, || is_troubled(&node, "ledger", text)).await;
+        until(text, || is_unhealthy(&node, "ledger", text)).await;
         let begun = Instant::now();
         assert_fails(node.call("k", Read(false)).await, text);
         assert_eq!(node.call("k", Run(Act::Nothing)).await.unwrap(), round);

@@ -1,14 +1,14 @@
 //! Unchanged ractor actors as children, and below a worker.
 
 use tokio::time::sleep;
-use tumen::names::{ChildSpec, Restart};
+use tumen::names::Restart;
 use tumen::prelude::*;
 use tumen::ractor::factory::queues::DefaultQueue;
 use tumen::ractor::factory::routing::QueuerRouting;
 use tumen::ractor::factory::{self, Factory, FactoryArguments, FactoryMessage, Job, JobOptions};
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tumen::testing::TestCluster;
-use tumen::{Forward, Ractor, RactorChild};
+use tumen::{ChildSpec, Forward, Ractor, RactorChild};
 
 use super::{KEY, TICK, assert_only_the_newest_steps, outside, stepping};
 use crate::{SECOND, assert_fails};

@@ -146,16 +146,16 @@ async fn a_full_node_delivers_and_handles_its_messages() {
             .unwrap();
     }
 
-    let mut refusals = 0;
+    let mut rejections = 0;
     for nth in 0..600 {
         let (status, _) = http(&cluster, 0, &format!("PUT /kv/{nth}"), &[], &"x".repeat(200_000)).await;
-        refusals = if status == 507 { refusals + 1 } else { 0 };
-        if refusals == 20 {
+        rejections = if status == 507 { rejections + 1 } else { 0 };
+        if rejections == 20 {
             break;
         }
         sleep(SECOND / 10).await;
     }
-    assert_eq!(refusals, 20);
+    assert_eq!(rejections, 20);
     assert!(used(&cluster, "memory").await > 0.95);
 
     sleep(100 * SECOND).await;

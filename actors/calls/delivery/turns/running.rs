@@ -166,9 +166,9 @@ impl Turn<'_> {
             announcing_wait(&mut run, before_wait).await
         };
 
-        delivery.is_refused = matches!(handled, Err(Interrupted::Refused));
-        if delivery.is_refused {
-            self.handle_refused_at_gate(delivery);
+        delivery.is_rejected = matches!(handled, Err(Interrupted::Rejected));
+        if delivery.is_rejected {
+            self.handle_rejected_at_gate(delivery);
         }
         delivery.outside = changes.outside();
         handled

@@ -160,10 +160,10 @@ fn long_command() -> Command {
         partitioner: Default::default(),
         replicated: false,
     };
-    Command::FoundCluster(BootstrapRecord {
+    Command::Bootstrap(BootstrapRecord {
         id: Default::default(),
         name: tumen_core::ClusterName::new("shop").unwrap(),
-        founded_at: Default::default(),
+        bootstrapped_at: Default::default(),
         generation: Default::default(),
         groups: vec![(Default::default(), spec)],
     })
@@ -181,7 +181,7 @@ async fn a_configuration_as_large_as_it_may_be_survives_a_restart() {
     };
     machine.apply([found]).await.unwrap();
     let value = Json::new(&format!("\"{}\"", "x".repeat(VALUE_LEN_MAX - 2))).unwrap();
-    let mut refused = 0;
+    let mut rejected = 0;
     for index in 1..100 {
         let key = Key::new(&format!("key/{index}")).unwrap();
         let value = Some(value.clone());
@@ -190,9 +190,9 @@ async fn a_configuration_as_large_as_it_may_be_survives_a_restart() {
         let command = Arc::new(Command::Configure(write));
         let payload = EntryPayload::Normal(Proposal { id: index, command });
         let outcomes = machine.apply([RaftEntry { payload, ..blank(1, index) }]).await.unwrap();
-        refused += usize::from(matches!(outcomes[..], [CommandOutcome::Configured(Err(_))]));
+        rejected += usize::from(matches!(outcomes[..], [CommandOutcome::Configured(Err(_))]));
     }
-    assert!(refused > 0, "it is full");
+    assert!(rejected > 0, "it is full");
     let before = Arc::clone(&machine.state.configuration);
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     store.close().await.unwrap();

@@ -17,12 +17,12 @@ use crate::table::{Table, TableError};
 /// A message's location and number, and its bytes including its id.
 type Placed = (MessageLocation, Number, Bytes);
 
-pub(super) fn letters(table: &Table, entity: &str, step: &Step) -> Result<Vec<Placed>, TableError> {
+pub(super) fn sent_messages(table: &Table, entity: &str, step: &Step) -> Result<Vec<Placed>, TableError> {
     let mut all = Vec::new();
     match step {
         Step::Release(_) => {}
-        Step::Drop(places) => {
-            for &(location, number) in places {
+        Step::Drop(slots) => {
+            for &(location, number) in slots {
                 let Some(row) = table.item(location.collection(), &location.key(number))? else { continue };
                 all.push((
                     location,

@@ -2,17 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::indexes::{IndexProgress, STAMP, Stamp, UNSAMPLED};
 use tumen_core::entities::messages::MARKS;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::Row;
 use tumen_core::table::collections::ItemChanges;
 
 use super::maintained::Maintained;
 use super::{log, ready};
-use crate::calls::state_machine::DurableLog;
 use crate::entities::indexes::index::stamp_of;
 use crate::entities::partition::Partition;
 
@@ -45,10 +43,6 @@ pub(crate) fn open(
         return Ok(());
     }
 
-    if !partition.log.has_tables() {
-        return Err(refused(needs_upgrade("an index")));
-    }
-    partition.check_first_entity()?;
     let previous = stamp_of(table);
     let is_trusted = is_maintained(partition, previous.as_ref())? && !was_unsampled;
 
@@ -104,7 +98,7 @@ fn is_maintained(partition: &Partition, stamp: Option<&Stamp>) -> Result<bool, C
     // The replicas delete the stamp before damaged rows are discarded. The stamp must not be written again until those
     // rows are gone.
     if !is_maintained && partition.records.table().needs_repair() {
-        return Err(refused("a partition has damaged files; `tumen doctor` says what to do"));
+        return Err(runtime_rejection("a partition has damaged files; `tumen doctor` says what to do"));
     }
     Ok(is_maintained)
 }

@@ -38,7 +38,7 @@ use crate::calls::local_reply::LocalReply;
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
 use crate::names::children::handovers::Handovers;
-use crate::names::children::start_gate::{Place, StartGate};
+use crate::names::children::start_gate::{StartGate, StartSlot};
 use crate::names::delivery::messenger::CastBatch;
 use crate::supervision::{Failure, Interrupted, catch_panic, panic_text};
 use crate::tasks::{Owner, Tasks};
@@ -292,7 +292,7 @@ impl ChildActor {
                 Ok(())
             }
             Next::Exit(Err(Failure { text: reason, is_runtime_rejection })) => {
-                self.control.outcome.lock().is_refused = is_runtime_rejection;
+                self.control.outcome.lock().is_rejected = is_runtime_rejection;
                 self.end_tasks().await;
                 supervised.actor_tracker().record_failure(supervised.actor(), &reason);
                 supervised.record_restart(&Failure { text: reason.clone(), is_runtime_rejection }.into());
@@ -320,7 +320,7 @@ impl ChildActor {
             }
             Err(ChildStartError::Ignored) => self.inbox.request_stop(),
             Err(err) => {
-                self.control.outcome.lock().is_refused = matches!(err, ChildStartError::Refused(_));
+                self.control.outcome.lock().is_rejected = matches!(err, ChildStartError::Refused(_));
                 return Err(err.into());
             }
         }
@@ -334,7 +334,7 @@ impl ChildActor {
     ) -> Result<Box<dyn ChildHost>, ChildStartError> {
         let supervised = &self.control.supervised;
         let _place = match supervised.policy().concurrent_starts() {
-            Some(limit) => Some(Box::pin(self.wait_for_place(label, limit)).await?),
+            Some(limit) => Some(Box::pin(self.wait_for_slot(label, limit)).await?),
             None => None,
         };
 
@@ -360,7 +360,7 @@ impl ChildActor {
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
             // A start that fails because the child is being stopped is not the child's fault.
-            Ok(Err(FactoryError::Failed(reason) | FactoryError::Refused(reason)))
+            Ok(Err(FactoryError::Failed(reason) | FactoryError::Rejected(reason)))
                 if self.control.is_stopping() =>
             {
                 return Err(ChildStartError::Failed(Blameless::escape(reason)));
@@ -368,7 +368,7 @@ impl ChildActor {
             Ok(Err(FactoryError::Failed(reason))) | Err(Interrupted::Failed(reason)) => {
                 ChildStartError::Failed(Blameless::escape(reason))
             }
-            Ok(Err(FactoryError::Refused(reason))) => ChildStartError::Refused(reason),
+            Ok(Err(FactoryError::Rejected(reason))) => ChildStartError::Refused(reason),
             Err(Interrupted::TimedOut(_)) => ChildStartError::TimedOut,
             Err(reason) => {
                 self.control.outcome.lock().is_restarted = reason == Interrupted::Restarted;
@@ -388,7 +388,7 @@ impl ChildActor {
         Err(reason)
     }
 
-    async fn wait_for_place(&self, label: &ActorLabel, limit: u32) -> Result<Place, ChildStartError> {
+    async fn wait_for_slot(&self, label: &ActorLabel, limit: u32) -> Result<StartSlot, ChildStartError> {
         tokio::select! {
             biased;
             () = self.control.supervised.stop_signal().stopping() => {

@@ -52,7 +52,7 @@ pub(crate) struct InstanceOutcome {
     /// True if an operator has restarted the instance.
     pub(crate) is_restarted: bool,
     /// True if the failure only passes on a rejection by tumen.
-    pub(crate) is_refused: bool,
+    pub(crate) is_rejected: bool,
 }
 
 #[derive(Debug)]

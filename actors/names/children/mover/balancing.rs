@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::commands::MemberFacts;
 use tumen_core::names::children::pace::MoveResults;
 use tumen_core::names::children::placement::PlacementStrategy;
@@ -17,7 +16,7 @@ use tumen_core::names::children::planner::{ChildFacts, Goal, Move, is_worthwhile
 use tumen_core::names::children::shards;
 use tumen_core::names::directories;
 
-use super::{Mover, TICK_EVERY, pin_older_sets};
+use super::{Mover, TICK_EVERY, pin_unmovable_shards};
 use crate::maintenance_timer;
 
 /// Interval between checks of the sets.
@@ -97,7 +96,7 @@ impl Mover {
 
     async fn plan_sets(&self, members: &[MemberFacts]) -> Vec<Move> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
-        let shards = hosted_by(members, pin_older_sets(&snapshot, self.table.shard_facts()));
+        let shards = hosted_by(members, pin_unmovable_shards(&snapshot, self.table.shard_facts()));
         self.plan_idle_first(shards, &|shards| {
             let mut moves = self.plan(members, shards, Goal::Placed);
             if is_node_leaving(&moves) {
@@ -111,11 +110,6 @@ impl Mover {
 
     /// Plans the moves of the children that are not shards.
     async fn plan_others(&self, members: &[MemberFacts], ages: &mut Ages, tolerated: usize) -> Vec<Move> {
-        let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
-        if snapshot.servers().any(|it| it.status.may_serve() && !it.info.has(Feature::Mover)) {
-            return Vec::new();
-        }
-
         let now = self.clock.now();
         let children = self.table.child_facts(|_| true);
         ages.handle_check(now, &children);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::children::commands::MemberFacts;
 use tumen_core::names::children::pace::{MoveResults, Pace, StopTime};
@@ -112,11 +111,6 @@ impl Mover {
     }
 
     async fn is_stopping(&self, node: &NodeBoot) -> bool {
-        let Some(snapshot) = self.link.snapshots.newest() else { return false };
-        // `PeerRequest::StopStage` was introduced in the same version as this feature.
-        if !snapshot.member(node.node.as_str()).is_some_and(|it| it.info.has(Feature::Shards)) {
-            return false;
-        }
         let reply = timeout(ASK_EVERY, self.peers.send(&node.node, &PeerRequest::StopStage)).await;
         matches!(reply, Ok(Some(PeerReply::StopStage(StopStage::Stopping | StopStage::HooksEnded))))
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::children::commands::{MemberFacts, allowed_hosts};
@@ -117,7 +116,7 @@ impl Mover {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
         let mut requests = Vec::new();
         for host in snapshot.servers() {
-            if host.status.may_serve() && host.info.has(Feature::OptionalMoves) {
+            if host.status.may_serve() {
                 requests.push(timeout(LISTS_WITHIN, self.peers.ask(host.id(), request())));
             }
         }
@@ -210,7 +209,7 @@ impl Mover {
             return None;
         }
         let host = status.node()?;
-        snapshot.member(host.node.as_str())?.info.has(Feature::OptionalMoves).then(|| host.clone())
+        snapshot.member(host.node.as_str()).map(|_| host.clone())
     }
 
     fn is_down(&self, name: &Name) -> bool {

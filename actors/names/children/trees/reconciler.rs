@@ -99,9 +99,7 @@ impl Trees {
         }
 
         let led = self.link.agents.iter().map(|agent| *agent.key()).collect();
-        let has_older_members = self.check_members().is_err();
-        let all_keep_state = self.older_member().is_none();
-        let mut plans = self.table.forest(|forest| forest.plan(&led, has_older_members, all_keep_state));
+        let mut plans = self.table.forest(|forest| forest.plan(&led));
         // An owner may be missing only until it is restored, or claimed again.
         let is_restoring = self.restore_pause.blocks_timers();
         let reclaims = &self.directories.reclaims;

@@ -27,7 +27,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, HandlerKind, Role, Supervision};
 
 use crate::calls::delivery::Delivery;
-use crate::calls::mailbox::{Mailbox, MailboxPlace};
+use crate::calls::mailbox::{Mailbox, MailboxSlot};
 use crate::names::delivery::messenger::dropped::DropReason;
 use crate::supervision::{ActorTracker, Interrupted, SupervisedInstance};
 use crate::task;
@@ -66,7 +66,7 @@ struct Hosted {
 struct Followed {
     message: MessageId,
     deadline: Instant,
-    place: Option<MailboxPlace>,
+    place: Option<MailboxSlot>,
     /// Set while the message is held back for an injected failure.
     held: Option<Box<Held>>,
     marker: Option<oneshot::Receiver<Vec<u8>>>,

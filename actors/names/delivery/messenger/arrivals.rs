@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,8 +54,6 @@ pub(super) struct Inbound {
     last_offer: Mutex<LastResponse>,
     last_collection: Mutex<LastResponse>,
     ended: Mutex<VecDeque<EndedRange>>,
-    /// True once the sender has requested ranges. Until then, each result is sent on its own.
-    reads_ranges: AtomicBool,
     has_ended: Notify,
     /// Number of the link's messages that are unfinished.
     open: AtomicUsize,
@@ -84,10 +82,8 @@ impl Arrivals {
             Step::Offer(batch) => {
                 link.last_offer.lock().answer(round, reply, || codec::pack(&self.admit(&link, batch)));
             }
-            Step::Collect | Step::CollectRanges => {
-                link.reads_ranges.store(matches!(step, Step::CollectRanges), Ordering::Relaxed);
-                task::spawn(link.collect(round, reply));
-            }
+            Step::Unused => reply.fail(ServeError::NotServed),
+            Step::Collect => drop(task::spawn(link.collect(round, reply))),
         }
     }
 
@@ -117,7 +113,6 @@ impl Arrivals {
             last_offer: Mutex::default(),
             last_collection: Mutex::default(),
             ended: Mutex::default(),
-            reads_ranges: AtomicBool::new(false),
             has_ended: Notify::new(),
             open: AtomicUsize::new(0),
         });
@@ -128,19 +123,19 @@ impl Arrivals {
     /// Puts messages into their mailboxes, and returns the numbers of those that the sender has to offer again.
     fn admit(&self, link: &Arc<Inbound>, batch: Vec<Offered>) -> Vec<u64> {
         link.open.fetch_add(batch.len(), Ordering::Relaxed);
-        let mut refused = Vec::new();
-        let mut refusing_actors = BTreeSet::new();
+        let mut rejected = Vec::new();
+        let mut rejecting_actors = BTreeSet::new();
         let now = Instant::now();
         let has_lease = self.lease_guard.is_open();
         let mut batch = VecDeque::from(batch);
         while let Some(&Offered { number, actor, within, .. }) = batch.front() {
-            if has_lease && !refusing_actors.contains(&actor) && self.admit_casts(link, actor, &mut batch) {
+            if has_lease && !rejecting_actors.contains(&actor) && self.admit_casts(link, actor, &mut batch) {
                 continue;
             }
 
             let Some(offered) = batch.pop_front() else { break };
-            if refusing_actors.contains(&actor) {
-                refused.push(number);
+            if rejecting_actors.contains(&actor) {
+                rejected.push(number);
                 continue;
             }
             if within == Some(Duration::ZERO) {
@@ -168,19 +163,19 @@ impl Arrivals {
                     link.end(number, Err(reason));
                 }
                 Err(_) => {
-                    refusing_actors.insert(actor);
-                    refused.push(number);
+                    rejecting_actors.insert(actor);
+                    rejected.push(number);
                 }
             }
         }
-        link.open.fetch_sub(refused.len(), Ordering::Relaxed);
-        refused
+        link.open.fetch_sub(rejected.len(), Ordering::Relaxed);
+        rejected
     }
 
     /// Moves the leading messages into a child's inbox, as long as they are plain casts for that child and there is
     /// capacity. Returns whether it took any.
     fn admit_casts(&self, link: &Arc<Inbound>, actor: u64, offers: &mut VecDeque<Offered>) -> bool {
-        let refused = self.actors.with_inbox(actor, |inbox, mailbox| {
+        let rejected = self.actors.with_inbox(actor, |inbox, mailbox| {
             let is_plain =
                 |it: &Offered| it.actor == actor && it.within.is_none() && !has_fields(MessageId(it.message));
             let actor_tracker = self.lease_guard.actor_tracker();
@@ -216,7 +211,7 @@ impl Arrivals {
                 }
             }))
         });
-        refused.is_some()
+        rejected.is_some()
     }
 }
 
@@ -262,14 +257,12 @@ impl Inbound {
 
     fn end(&self, number: u64, reply: Reply) {
         self.open.fetch_sub(1, Ordering::Relaxed);
-        let callers = self.lease_guard.actor_tracker().callers();
-        let reply = reply.map_err(|error| error.for_peer(callers.reads_fields(self.from.boot)));
+        let reply = reply.map_err(CallError::for_peer);
 
         let mut ended = self.ended.lock();
         if let Some(last) = ended.back_mut()
             && reply.as_ref().is_ok_and(Bytes::is_empty)
             && number.checked_sub(last.first.number) == Some(u64::from(last.followers) + 1)
-            && self.reads_ranges.load(Ordering::Relaxed)
         {
             last.followers += 1;
             return;
@@ -285,15 +278,7 @@ impl Inbound {
         if is_new && self.ended.lock().is_empty() {
             let _ = tokio::time::timeout(HOLD_MAX, has_ended).await;
         }
-        self.last_collection.lock().answer(round, reply, || self.pack_ended());
-    }
-
-    fn pack_ended(&self) -> Bytes {
-        let ranges = self.take_ended();
-        if self.reads_ranges.load(Ordering::Relaxed) {
-            return codec::pack(&ranges);
-        }
-        codec::pack(&ranges.into_iter().map(|range| range.first).collect::<Vec<_>>())
+        self.last_collection.lock().answer(round, reply, || codec::pack(&self.take_ended()));
     }
 
     fn take_ended(&self) -> Vec<EndedRange> {

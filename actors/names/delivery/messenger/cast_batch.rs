@@ -97,7 +97,7 @@ impl CastBatch {
         self.begun += 1;
         self.is_handling = true;
         if self.begun - self.freed >= FREED_TOGETHER || self.unfreed_size >= SHORT_QUEUE {
-            self.free_places();
+            self.free_slots();
         }
 
         let (_, cast) = &mut self.casts[self.begun - 1];
@@ -106,7 +106,7 @@ impl CastBatch {
 
     /// Frees the mailbox slots of the casts that have begun, and the permits of those that have finished. Call this
     /// before waiting.
-    pub(crate) fn free_places(&mut self) {
+    pub(crate) fn free_slots(&mut self) {
         if let Source::Here(origin) = &self.source {
             // Start one cast earlier, because the last freed cast may still have been running at that time.
             let ended =
@@ -148,7 +148,7 @@ impl Drop for CastBatch {
         if self.is_handling {
             self.end(Err(CallError::Timeout { maybe_applied: true }));
         }
-        self.free_places();
+        self.free_slots();
 
         let unhandled = &self.casts[self.begun..];
         let size = unhandled.iter().map(|(_, cast)| queued_size(cast.body.len())).sum();

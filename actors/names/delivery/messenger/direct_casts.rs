@@ -203,7 +203,7 @@ impl Origin {
         let deadline = self.deadline.unwrap_or_else(Instant::now);
         let mut item = NameMessage::new(cast.message, cast.body, deadline, &options, Sender::Cast(receipt));
         item.shard = cast.shard;
-        item.keeps_place = true;
+        item.keeps_slot = true;
         self.messenger.handle_ending(in_flight, item, outcome);
     }
 }

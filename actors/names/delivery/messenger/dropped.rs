@@ -26,7 +26,7 @@ pub(crate) struct CastReceipt {
 
 enum Stage {
     Offered,
-    Refused(NameFailure),
+    Rejected(NameFailure),
     Accepted,
 }
 
@@ -43,7 +43,7 @@ impl CastReceipt {
     /// Returns the result for the sender. Later failures are counted.
     pub(super) fn accept(&self, method: MessageId) -> Result<(), NameFailure> {
         let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Accepted);
-        let Stage::Refused(failure) = stage else { return Ok(()) };
+        let Stage::Rejected(failure) = stage else { return Ok(()) };
 
         // Record the rejection here, because the receiver's node never sees a cast for which this node has no capacity.
         if matches!(failure, NameFailure::QueueFull(_) | NameFailure::Call(CallError::Overloaded)) {
@@ -67,7 +67,7 @@ impl CastReceipt {
         };
         let mut stage = self.stage.lock();
         if !was_delivered && matches!(*stage, Stage::Offered) {
-            *stage = Stage::Refused(failure);
+            *stage = Stage::Rejected(failure);
             return;
         }
         drop(stage);

@@ -27,10 +27,10 @@ pub(super) struct LinkRequest<B = Bytes> {
 pub(super) enum Step<B = Bytes> {
     /// Put these messages into their mailboxes. The immediate response lists the numbers of the rejected messages.
     Offer(Vec<Offered<B>>),
-    /// Answered with a list of [`Ended`], as soon as there is one.
+    /// No longer sent. It keeps the number of the next variant.
+    Unused,
+    /// Answered with a list of [`EndedRange`], as soon as there is one.
     Collect,
-    /// Like `Collect`, but the response is a list of [`EndedRange`]. Needs `Feature::CastRuns`.
-    CollectRanges,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,4 +56,16 @@ pub(super) struct Ended {
 pub(super) struct EndedRange {
     pub(super) first: Ended,
     pub(super) followers: u32,
+}
+
+#[cfg(test)]
+mod pinned {
+    use super::*;
+
+    #[test]
+    fn these_types_keep_their_bytes() {
+        crate::pinned::assert_bytes::<LinkRequest>("messenger_frames::LinkRequest");
+        crate::pinned::assert_bytes::<Step>("messenger_frames::Step");
+        crate::pinned::assert_bytes::<EndedRange>("messenger_frames::EndedRange");
+    }
 }

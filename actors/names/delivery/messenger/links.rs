@@ -18,7 +18,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::ActorAddress;
@@ -29,7 +28,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::counted_outbox::CountedOutbox;
 use super::direct_casts::{DirectCast, Origin};
 use super::dropped::DropReason;
-use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
+use super::frames::{EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, AttemptResult, OnEnd, Parcel};
 use crate::clock::Clock;
 use crate::overload::queue_budget::{QueueBudget, QueueStep};
@@ -42,7 +41,7 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(30);
 /// Delay before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Rate at which rejected messages are offered again.
-const REFUSED_BYTES_PER_MS: usize = 16 << 10;
+const REJECTED_BYTES_PER_MS: usize = 16 << 10;
 
 /// This node's links. A link opens with the first cast to a member, and closes when that member is lost.
 pub(super) struct Links {
@@ -52,19 +51,17 @@ pub(super) struct Links {
     runtime: Handle,
     last_link: AtomicU64,
     is_stopped: AtomicBool,
-    /// The serving members that know links.
+    /// The serving members.
     members: RwLock<SortedMap<NodeBoot, Member>>,
 }
 
 struct Member {
     link: Option<Arc<Link>>,
-    answers_in_ranges: bool,
 }
 
 pub(super) struct Link {
     to: NodeBoot,
     number: u64,
-    answers_in_ranges: bool,
     transport: Transport,
     clock: Clock,
     /// `None`: the link is closed.
@@ -127,12 +124,9 @@ impl Links {
         }
         let mut previous = std::mem::take(&mut *members);
         for member in &snapshot.members {
-            if member.status.may_serve() && member.info.has(Feature::Supervision) {
+            if member.status.may_serve() {
                 let link = previous.remove(member.id()).and_then(|known| known.link);
-                members.insert(
-                    member.id().clone(),
-                    Member { link, answers_in_ranges: member.info.has(Feature::CastRuns) },
-                );
+                members.insert(member.id().clone(), Member { link });
             }
         }
         for link in previous.into_values().filter_map(|member| member.link) {
@@ -150,15 +144,15 @@ impl Links {
             .for_each(|link| link.close(DropReason::SenderStopped));
     }
 
-    /// Returns the link for a cast. Returns `None` if the node doesn't have [`Feature::Supervision`], or doesn't serve.
+    /// Returns the link for a cast. Returns `None` if the node doesn't serve.
     pub(super) fn for_cast(&self, node: &NodeBoot) -> Option<Arc<Link>> {
         let open = |link: &Option<Arc<Link>>| link.clone().filter(|link| link.outbox.lock().is_some());
         if let Some(link) = open(&self.members.read().get(node)?.link) {
             return Some(link);
         }
         let mut members = self.members.write();
-        let Member { link, answers_in_ranges } = members.get_mut(node)?;
-        *link = open(link).or_else(|| Some(self.open(node, *answers_in_ranges)));
+        let Member { link } = members.get_mut(node)?;
+        *link = open(link).or_else(|| Some(self.open(node)));
         link.clone()
     }
 
@@ -211,10 +205,9 @@ impl Links {
         links.any(|link| link.with_outbox(|outbox| outbox.is_empty()) == Some(false))
     }
 
-    fn open(&self, to: &NodeBoot, answers_in_ranges: bool) -> Arc<Link> {
+    fn open(&self, to: &NodeBoot) -> Arc<Link> {
         let link = Arc::new(Link {
             to: to.clone(),
-            answers_in_ranges,
             number: self.last_link.fetch_add(1, Ordering::Relaxed) + 1,
             transport: self.transport.clone(),
             clock: self.clock,
@@ -270,10 +263,10 @@ impl Link {
         for round in 1.. {
             let batch = self.wait_for_batch().await?;
             self.wake_collection.notify_one();
-            let refused = self.offer_batch(round, &batch).await?;
+            let rejected = self.offer_batch(round, &batch).await?;
             self.with_outbox(|outbox| {
-                let pause = pause_for(outbox, &refused);
-                outbox.handle_response(self.clock.now() + pause, &refused);
+                let pause = pause_for(outbox, &rejected);
+                outbox.handle_response(self.clock.now() + pause, &rejected);
             })?;
         }
         None
@@ -307,7 +300,7 @@ impl Link {
             let response = self.request(&frame);
             self.with_outbox(Outbox::handle_sent)?;
             match response.await {
-                Ok(refused) => return Some(refused),
+                Ok(rejected) => return Some(rejected),
                 // These stay unsent, so they can go to a successor if the node is lost.
                 Err(error) if !is_repeated && !error.maybe_delivered() => return Some(batch.to_vec()),
                 Err(_) => self.pause(begun).await?,
@@ -345,11 +338,7 @@ impl Link {
     }
 
     async fn request_ended(&self, round: u64) -> Result<Vec<EndedRange>, LaneError> {
-        if self.answers_in_ranges {
-            return self.request(&self.pack(round, Step::CollectRanges)).await;
-        }
-        let ended: Vec<Ended> = self.request(&self.pack(round, Step::Collect)).await?;
-        Ok(ended.into_iter().map(|first| EndedRange { first, followers: 0 }).collect())
+        self.request(&self.pack(round, Step::Collect)).await
     }
 
     /// `None`: the link is closed.
@@ -414,9 +403,9 @@ impl Link {
 
 /// Returns an extra delay before rejected messages are offered again. It grows with their size, because each offer
 /// carries their bodies again.
-fn pause_for(outbox: &Outbox<Pending>, refused: &[u64]) -> Duration {
-    let bytes: usize = refused.iter().filter_map(|number| outbox.message(*number)).map(|it| it.bytes).sum();
-    Duration::from_millis((bytes / REFUSED_BYTES_PER_MS) as u64)
+fn pause_for(outbox: &Outbox<Pending>, rejected: &[u64]) -> Duration {
+    let bytes: usize = rejected.iter().filter_map(|number| outbox.message(*number)).map(|it| it.bytes).sum();
+    Duration::from_millis((bytes / REJECTED_BYTES_PER_MS) as u64)
 }
 
 fn offers<'a>(outbox: &'a Outbox<Pending>, batch: &[u64], is_repeated: bool) -> Vec<Offered<&'a Bytes>> {

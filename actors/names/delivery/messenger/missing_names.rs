@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::queue::EnqueueError;
 use tumen_core::names::{Name, directory_of};
 use tumen_core::partitions::identity::LogPosition;
@@ -27,7 +26,7 @@ impl Messenger {
     /// Queues a message behind the other messages to its name, whether or not the name has returned by now.
     pub(super) fn enqueue_for_missing(&self, name: &Name, item: NameMessage) {
         let Some((queue, is_new)) = self.shared.table.queue_even_if_missing(name) else {
-            return item.refuse(name, EnqueueError::Closed, None);
+            return item.reject(name, EnqueueError::Closed, None);
         };
         self.enqueue(&queue, None, item);
         if is_new {
@@ -69,10 +68,9 @@ impl Messenger {
             return Some(CloseReason::NodeStops);
         }
 
-        // An empty directory hasn't been loaded yet. On nodes without this feature, it can also stay empty for good.
-        let MessengerParts { supervision, table, .. }: &MessengerParts = &self.shared;
-        let is_loading = table.position(directory_of(name)) == LogPosition::ZERO
-            && supervision.snapshots.newest().is_none_or(|snapshot| snapshot.all_have(Feature::Singletons));
+        // An empty directory hasn't been loaded yet.
+        let MessengerParts { table, .. }: &MessengerParts = &self.shared;
+        let is_loading = table.position(directory_of(name)) == LogPosition::ZERO;
         if is_loading || self.may_return(name) {
             return None;
         }

@@ -90,11 +90,11 @@ pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
             (NextAction::Closed, _) => {
                 let (items, close_reason) = queue.close_and_drain();
                 for item in items {
-                    item.refuse(&queue.name, EnqueueError::Closed, close_reason);
+                    item.reject(&queue.name, EnqueueError::Closed, close_reason);
                 }
                 return;
             }
-            (NextAction::Overtaken(item), _) => item.refuse(&queue.name, EnqueueError::Overtaken, None),
+            (NextAction::Overtaken(item), _) => item.reject(&queue.name, EnqueueError::Overtaken, None),
             (NextAction::Send(permit, item), Some((number, holder))) => {
                 let in_flight = InFlight::new(Arc::clone(&queue), permit);
                 // The caller has stopped waiting, so the message isn't sent.

@@ -213,10 +213,10 @@ impl Messenger {
         }
 
         for mut item in items {
-            item.keeps_place = true;
+            item.keeps_slot = true;
             match item.shard.and_then(|shard| all.get(set)?.queue_for(shard.target)) {
                 Some(queue) => self.enqueue(queue, None, item),
-                None => item.refuse(set, EnqueueError::Closed, None),
+                None => item.reject(set, EnqueueError::Closed, None),
             }
         }
     }

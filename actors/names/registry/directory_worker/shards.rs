@@ -26,14 +26,11 @@ impl Primary {
             return Err(CallError::NotReady);
         }
 
-        let mapping = Record::read(&self.directory, set).map(|record| record.mapping).unwrap_or_default();
-        let awaits_upgrade = shards::older_member(&snapshot, mapping).is_some();
-        match shards::validate_order(&self.directory, set, order, awaits_upgrade) {
+        match shards::validate_order(&self.directory, set, order) {
             Ok(changes) => self.commit_all(&changes, false)?,
-            Err(refused) => return Ok(Err(refused)),
+            Err(rejected) => return Ok(Err(rejected)),
         }
         if let Some(record) = Record::read(&self.directory, set) {
-            self.commit_all(&shards::add_guard(&self.directory, &record, from), false)?;
             for step in shards::next_steps(&self.directory, &record) {
                 self.take_step(step, &record, from)?;
             }
@@ -54,7 +51,7 @@ impl Primary {
 
         match jobs::validate_order(&self.directory, job, order) {
             Ok(changes) => self.commit_all(&changes, false)?,
-            Err(refused) => return Ok(Err(refused)),
+            Err(rejected) => return Ok(Err(rejected)),
         }
         Ok(Ok(EntryState { number: None }))
     }

@@ -5,7 +5,6 @@ use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
 use tumen_core::cluster::arbiter::has_outsiders;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
@@ -20,13 +19,9 @@ impl NameTable {
     /// Notes whether an empty directory is one that the copy may still fill.
     pub(super) fn expect_copy_by(&self, snapshot: &Snapshot) {
         let is_kept = snapshot.servers().any(|it| it.info.shows(Mark::KeepsCopy)) && !has_outsiders(snapshot);
-        // Otherwise the directory of a primary that restores nothing could stay empty for good.
-        let all_open_with_an_entry = snapshot.all_have(Feature::Singletons);
-        for (directory, shard) in directories().zip(&self.shared.shards) {
-            let primary = snapshot.assignment(directory).and_then(|it| snapshot.primary(it));
-            let restores = primary.is_some_and(|it| it.info.shows(Mark::KeepsCopy));
+        for shard in &self.shared.shards {
             let mut shard = shard.inner.write();
-            shard.expects_copy = is_kept && (restores || all_open_with_an_entry);
+            shard.expects_copy = is_kept;
             // After an accepted loss the directory's numbers may fall again.
             if shard.last >= shard.restored_from {
                 shard.restored_from = FencingToken::default();

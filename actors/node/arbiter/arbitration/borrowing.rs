@@ -85,10 +85,10 @@ async fn borrow(parts: &NodeParts, arbitration: &Arbitration, lender: &NodeName,
 
     let mut state = arbitration.state.lock();
     state.watch.handle_lent(sent + left);
-    let is_refused = state.watch.sharing() == Sharing::Disproven;
+    let is_rejected = state.watch.sharing() == Sharing::Disproven;
     drop(state);
 
-    if !is_refused && parts.view.snapshots.newest().is_some_and(|it| Lineage::from(&*it) == lineage) {
+    if !is_rejected && parts.view.snapshots.newest().is_some_and(|it| Lineage::from(&*it) == lineage) {
         parts.runtime.lease.permit().handle_borrowed(lineage, sent + left);
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Wake);
     }

@@ -16,9 +16,7 @@ mod restoring;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{ArbiterConcern, CopyStatus, CopyTrouble, has_outsiders};
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::membership::member::{NodeInfo, Status};
+use tumen_core::cluster::arbiter::{ArbiterConcern, CopyProblem, CopyStatus, has_outsiders};
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
@@ -226,15 +224,10 @@ async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool
 
 /// The copy is whole whenever an earlier release may be the next to read it.
 fn pick_form(parts: &NodeParts, arbitration: &Arbitration, copy_client: &CopyClient) -> Form {
-    let is_older = |node: &NodeInfo| node.shows(Mark::KeepsCopy) && !node.has(Feature::CopyParts);
-    let snapshot = parts.view.snapshots.newest();
-    let has_older_peer = parts.members.sessions().up().iter().any(|it| is_older(&it.info))
-        || snapshot.is_some_and(|it| it.servers().any(|it| it.status != Status::Away && is_older(&it.info)));
-
     let since_adoption =
         arbitration.state.lock().watch.known().and_then(|it| it.copy_status.since_adoption(it.time));
     let is_new = since_adoption.is_some_and(|time| time < arbitration.window * WHOLE_FOR_WINDOWS);
-    if has_older_peer || is_new || parts.lifecycle.is_stopping() || !copy_client.store.takes_parts() {
+    if is_new || parts.lifecycle.is_stopping() || !copy_client.store.takes_parts() {
         return Form::Whole;
     }
     Form::Parts
@@ -301,19 +294,19 @@ pub(super) fn concern(
     let len_max = copy_client.store.len_max;
     let advice = "delete the kept states of children with `tumen children delete-states`, let them expire with \
         `Supervision::keep_state_for`, keep less data in children, or use an arbiter with more capacity";
-    Some(match copy_status.trouble? {
-        CopyTrouble::Large => (
+    Some(match copy_status.problem? {
+        CopyProblem::Large => (
             ArbiterConcern::CopyLarge,
             format!("the copy of the children takes over 75 % of the arbiter's {len_max} bytes; {advice}"),
         ),
-        CopyTrouble::Outgrown => (
+        CopyProblem::Outgrown => (
             ArbiterConcern::CopyBehind,
             format!(
                 "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all \
                  nodes stop; {advice}"
             ),
         ),
-        CopyTrouble::Failing => (
+        CopyProblem::Failing => (
             ArbiterConcern::CopyBehind,
             "the copy of the children is not stored, so changes are lost if all nodes stop; the leader's log has the reason"
                 .to_owned(),
@@ -329,14 +322,14 @@ async fn record_outcome(
     lineage: Lineage,
     outcome: &Result<Stored, CopyFailure>,
 ) -> bool {
-    let trouble = match outcome {
-        Ok(stored) if stored.header.len > copy_client.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
+    let problem = match outcome {
+        Ok(stored) if stored.header.len > copy_client.store.len_max / 4 * 3 => Some(CopyProblem::Large),
         Ok(_) => None,
-        Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
-        Err(_) => Some(CopyTrouble::Failing),
+        Err(CopyFailure::TooLarge { .. }) => Some(CopyProblem::Outgrown),
+        Err(_) => Some(CopyProblem::Failing),
     };
     let after =
-        |before: CopyStatus| CopyStatus { is_valid: before.is_valid || outcome.is_ok(), trouble, ..before };
+        |before: CopyStatus| CopyStatus { is_valid: before.is_valid || outcome.is_ok(), problem, ..before };
     let before = arbitration.copy_status();
     if after(before) == before {
         return true;

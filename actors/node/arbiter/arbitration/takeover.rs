@@ -69,7 +69,7 @@ async fn recover(
 }
 
 async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) -> Result<(), NotRecovered> {
-    let Some(founder) = &parts.admission.founder else { return Ok(()) };
+    let Some(bootstrapper) = &parts.admission.bootstrapper else { return Ok(()) };
     let (claim, configuration) = claim_record(parts, arbitration, None, Claimant::Node).await?;
     if let Some((loss, _)) = claim.loss {
         let loss = reports::describe_loss(loss, claim.copy_status);
@@ -95,7 +95,7 @@ async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) ->
         return Err(NotRecovered::Failed(error.to_string()));
     }
     parts.view.forget_leader();
-    bootstrap::found(parts, founder, claim.holder.cluster, claim.time, configuration).await;
+    bootstrap::found(parts, bootstrapper, claim.holder.cluster, claim.time, configuration).await;
     Ok(())
 }
 
@@ -124,7 +124,7 @@ async fn claim_as_survivor(
     Ok(claim)
 }
 
-/// Claims the record and adopts the copy. `survivor` is the lineage whose data this node has, or `None` for a founder.
+/// Claims the record and adopts the copy. `survivor` is the lineage whose data this node has, or `None` for a bootstrapping node.
 ///
 /// Also returns the configuration of the arbiter's copy, if that is newer than this node's.
 async fn claim_record(

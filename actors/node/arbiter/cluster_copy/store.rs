@@ -18,17 +18,15 @@ use tokio::time::Instant;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 use tumen_core::time::UnixMillis;
 
-use super::places::{CopyFailure, HEAD, Overwrite, Places};
+use super::slots::{CopyFailure, HEAD, Overwrite, Slots};
 use super::text::{self, Draft, Header, Link, PLAIN_LEN_MAX, Writes, id_of};
 use crate::cluster::arbiter::CopyStore;
 use crate::{clock, codec, task};
 
-const LOG_TARGET: &str = "tumen_actors::node::arbitration::keeping::store";
-
 /// A copy up to this many bytes is always written whole.
 const SMALL_LEN_MAX: usize = 2 << 10;
 /// Number of windows for which the copy is written whole after the store has rejected a part.
-const REFUSED_FOR_WINDOWS: u32 = 3;
+const REJECTED_FOR_WINDOWS: u32 = 3;
 
 /// How a copy is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,20 +82,20 @@ impl FetchedCopy {
 
 /// The user's store of the copy.
 pub(crate) struct Store {
-    places: Places,
+    places: Slots,
     pub(crate) len_max: usize,
     window: Duration,
     /// The last error for a part, with its time.
-    refusal: Mutex<Option<(Instant, String)>>,
+    rejection: Mutex<Option<(Instant, String)>>,
 }
 
 impl Store {
     pub(crate) fn new(user: CopyStore, window: Duration) -> Self {
         Self {
-            places: Places::new(user.records, window),
+            places: Slots::new(user.records, window),
             len_max: user.len_max,
             window,
-            refusal: Mutex::new(None),
+            rejection: Mutex::new(None),
         }
     }
 
@@ -233,14 +231,14 @@ impl Store {
     }
 
     fn recent_rejection(&self) -> Option<String> {
-        let (at, reason) = self.refusal.lock().clone()?;
-        (at.elapsed() < self.window * REFUSED_FOR_WINDOWS).then_some(reason)
+        let (at, reason) = self.rejection.lock().clone()?;
+        (at.elapsed() < self.window * REJECTED_FOR_WINDOWS).then_some(reason)
     }
 
     fn note_rejection(&self, failure: &CopyFailure) {
         let CopyFailure::Store(reason) = failure else { return };
-        if self.refusal.lock().replace((Instant::now(), reason.clone())).is_none() {
-            tracing::warn!(target: LOG_TARGET, why = %reason, "arbiter rejected a part of the copy, each change writes the whole copy for now");
+        if self.rejection.lock().replace((Instant::now(), reason.clone())).is_none() {
+            tracing::warn!(why = %reason, "arbiter rejected a part of the copy, each change writes the whole copy for now");
         }
     }
 

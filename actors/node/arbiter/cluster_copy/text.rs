@@ -7,8 +7,7 @@
 //!  part    tumen-part=1 ID FRAME                                 the first has a whole copy, and each further one a patch
 //! ```
 //!
-//! A frame is LZ4 in Base64, and an id is random. Nodes without `Feature::CopyParts` can read only the first form. They
-//! never bootstrap a cluster from the second form, so they never restore a stale part.
+//! A frame is LZ4 in Base64, and an id is random.
 //!
 //! A patch that outgrows its text moves into the next larger one, as in an LSM tree. So large texts are rarely written.
 
@@ -23,7 +22,7 @@ use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 use tumen_core::time::UnixMillis;
 
 use super::patch::Patch;
-use crate::cluster::arbiter::PART_PLACES;
+use crate::cluster::arbiter::PART_SLOTS;
 use crate::codec;
 
 const WHOLE: &str = "tumen-copy=1";
@@ -39,7 +38,7 @@ pub(super) const PLAIN_LEN_MAX: usize = 256 << 20;
 /// The longest patch in the head, in bytes.
 const HEAD_PATCH_LEN_MAX: usize = 1 << 10;
 /// One place stays free, so that a new part overwrites none that is in use.
-const PARTS_MAX: usize = PART_PLACES - 1;
+const PARTS_MAX: usize = PART_SLOTS - 1;
 
 /// Refers to one text in one record of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +112,7 @@ impl Header {
 
 fn parse_link(field: &str) -> Option<Link> {
     let (place, id) = field.split_once(':')?;
-    let place = place.parse().ok().filter(|place| (1..=PART_PLACES).contains(place))?;
+    let place = place.parse().ok().filter(|place| (1..=PART_SLOTS).contains(place))?;
     Some(Link { place, id: u64::from_str_radix(id, 16).ok()? })
 }
 
@@ -157,7 +156,7 @@ impl Draft {
         }
 
         let (kept, frame) = self.next_part(stages);
-        let place = (1..=PART_PLACES)
+        let place = (1..=PART_SLOTS)
             .find(|place| !taken.contains(place) && stored.iter().all(|it| it.place != *place))?;
         let mut parts = stored[..kept].to_vec();
         parts.push(Link { place, id: self.id });

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::partitions::replication::{LossNotAccepted, PartitionState, SealProgress};
@@ -65,21 +64,19 @@ impl LocalResponder {
         member: &Member,
         partition: PartitionId,
     ) -> Option<NodeName> {
-        if member.info.release() >= Release::V0_1_1 {
-            let request = ClusterRequest::ListReplicas;
-            let reply = send_request(
-                &self.transport,
-                member.name(),
-                Some(cluster),
-                &request,
-                Instant::now() + LIST_WITHIN,
-            )
-            .await;
-            if let Ok(Ok(ClusterReply::Replicas { replicas, .. })) = reply
-                && replicas.iter().all(|held| held.partition != partition)
-            {
-                return None;
-            }
+        let request = ClusterRequest::ListReplicas;
+        let reply = send_request(
+            &self.transport,
+            member.name(),
+            Some(cluster),
+            &request,
+            Instant::now() + LIST_WITHIN,
+        )
+        .await;
+        if let Ok(Ok(ClusterReply::Replicas { replicas, .. })) = reply
+            && replicas.iter().all(|held| held.partition != partition)
+        {
+            return None;
         }
         Some(member.name().clone())
     }

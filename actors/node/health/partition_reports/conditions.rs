@@ -57,11 +57,11 @@ impl PartitionReports {
     pub(super) fn conditions(&self) -> Vec<Reason> {
         self.conditions
             .iter()
-            .filter_map(|condition| self.troubled_by(condition).map(condition.reason))
+            .filter_map(|condition| self.affected_by(condition).map(condition.reason))
             .collect()
     }
 
-    fn troubled_by(&self, condition: &Condition) -> Option<Troubled> {
+    fn affected_by(&self, condition: &Condition) -> Option<Troubled> {
         let snapshot = self.view.snapshots.newest()?;
         let mut found = Vec::new();
         for (publisher, partitions) in collect_or_warn(&condition.retained, |_| true) {

@@ -56,12 +56,18 @@ impl PartitionReports {
                 |partition| snapshot.primary_of(partition).is_some_and(|(primary, _)| primary.node == node);
             let fails_requests =
                 stage != Stage::Repairing && reports.iter().any(|(partition, _)| leads(*partition));
-            let troubled = Troubled { partitions: reports.len() as u64, first: reports[0].0 };
+            let unhealthy = Troubled { partitions: reports.len() as u64, first: reports[0].0 };
             let details = reports
                 .iter()
                 .take(DETAILED_MAX)
                 .map(|(partition, it)| format!("in {partition} {}", it.detail));
-            Reason::TablesDamaged { node, stage, troubled, details: details.collect(), fails_requests }
+            Reason::TablesDamaged {
+                node,
+                stage,
+                troubled: unhealthy,
+                details: details.collect(),
+                fails_requests,
+            }
         };
         groups.into_iter().map(reason).collect()
     }

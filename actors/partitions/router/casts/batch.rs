@@ -5,18 +5,18 @@
 //! time.
 
 use tokio::sync::SemaphorePermit;
-use tumen_core::compat::call_header::wrap_details;
+use tumen_core::call_header::nested::wrap_details;
 use tumen_core::ids::Version;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::request::CallError;
 
 use super::{Cast, LineId, RESPONSE_WITHIN, is_passing};
-use crate::calls::cast_order::{BatchPlace, IN_BATCH};
+use crate::calls::cast_order::{BatchPosition, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
 use crate::partitions::router::attempt::PendingReply;
 use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot, SessionUse};
-use crate::partitions::router::receiving::is_refused_unseen;
+use crate::partitions::router::receiving::is_rejected_unseen;
 use crate::partitions::router::{Router, Target};
 use crate::trace::{self, Outcome, Step};
 use crate::transport::Deadline;
@@ -44,9 +44,6 @@ impl Router {
     /// Returns the next casts of a queue, if several can travel together.
     pub(super) fn next_batch(&self, id: LineId, len_max: usize) -> Option<Batch<'_>> {
         let casts = &self.shared.casts;
-        if !casts.all_read_batches() {
-            return None;
-        }
 
         let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
         for cast in casts.lines.lock().get_mut(&id)?.encoded().take(len_max) {
@@ -109,7 +106,7 @@ impl Router {
 
         for (index, cast) in (0..).zip(casts) {
             let with_details = wrap_details(cast.message, &cast.key, true, &cast.body);
-            let body = BatchPlace { batch, index }.wrap(&with_details);
+            let body = BatchPosition { batch, index }.wrap(&with_details);
             let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
 
             let Some(numbered) = self.try_acquire_slot_for(SessionUse::Casts(id)) else { break };
@@ -125,7 +122,7 @@ impl Router {
 fn is_returned(outcome: &AttemptOutcome) -> bool {
     match outcome {
         // A primary that has gone back to an older version doesn't know `IN_BATCH`.
-        AttemptOutcome::Reply(Err(failure @ CallError::Rejected(_))) => is_refused_unseen(failure),
+        AttemptOutcome::Reply(Err(failure @ CallError::Rejected(_))) => is_rejected_unseen(failure),
         AttemptOutcome::Reply(Err(failure)) => is_passing(failure),
         AttemptOutcome::SessionExpired | AttemptOutcome::SessionLost => true,
         AttemptOutcome::Reply(Ok(_))

@@ -140,9 +140,6 @@ impl Router {
     pub(super) async fn stream_run(&self, id: LineId, len_max: &mut usize) -> bool {
         let casts = &self.shared.casts;
         let Some(kind) = self.plain_kind_of(id) else { return false };
-        if !casts.all_read_runs() {
-            return false;
-        }
 
         // If the node is lost, a run is retried or dropped as a whole.
         let may_follow = |first: &Cast, next: &Cast| {

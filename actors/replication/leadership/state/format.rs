@@ -1,8 +1,8 @@
 //! Format of the kinds' states in a state snapshot.
 //!
 //! ```text
-//!  by number   count │ state of kind 0 │ state of kind 1 │ ..                   every version reads it
-//!  by name     65535 │ name, state if any, later changes │ name, .. │ ..        a node without `Feature::KindNames` refuses it
+//!  by number   count │ state of kind 0 │ state of kind 1 │ ..
+//!  by name     65535 │ name, state if any, later changes │ name, .. │ ..
 //! ```
 //!
 //! A snapshot is written by number whenever that can hold all its data.
@@ -23,7 +23,7 @@ use crate::table::TableError;
 const BY_NAME: u16 = u16::MAX;
 
 /// A flag in the length of a worker's state, which means that a description of the format follows. No state is that
-/// long, so a node without `Feature::NamedFields` rejects the state instead of misreading it.
+/// long.
 const HAS_FORMAT: u64 = 1 << 63;
 
 /// The data of one kind as bytes. A program that doesn't have the kind keeps it in this form.

@@ -70,13 +70,12 @@ impl ReplicatedState {
                 continue;
             }
 
-            // Omit new kinds until they have data, so that older versions can still read the snapshot.
+            // Omit new kinds until they have data, so that the snapshot can number its kinds.
             if !self.has_data[index] && !kind_ids.workers().contains(&kind.name) {
                 continue;
             }
 
-            // A node without `Feature::KindNames` rejects a snapshot with changes, but leaving them out would lose
-            // their effect for all nodes.
+            // Leaving these changes out would lose their effect for all nodes.
             if let Some((state, changes)) = machine.replay()
                 && with_data == WithData::All
             {
@@ -87,8 +86,8 @@ impl ReplicatedState {
             }
 
             let state = match with_data {
-                WithData::All => machine.write_state(self.kinds.encoding()),
-                WithData::Known => machine.write_known_state(self.kinds.encoding()),
+                WithData::All => machine.write_state(),
+                WithData::Known => machine.write_known_state(),
             };
             let state = state.map_err(|err| unwritable(format!("{}: {err}", kind.name)))?;
             if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicatedEntry};
-use tumen_storage::compat::run_files;
+use tumen_storage::migrations::run_files;
 
 use super::super::journal::replay::{self, Found};
 use super::super::journal::segments::{self, MANIFEST_KEY, Manifest};

@@ -38,7 +38,7 @@ pub struct LostRows {
 struct Directory<'a> {
     sources: Sources<'a>,
     logs: Logs,
-    given_up: Option<AbandonedRows>,
+    abandoned: Option<AbandonedRows>,
     marks: Vec<RestoreMark>,
 }
 
@@ -83,7 +83,7 @@ impl LostRows {
             directories.push(Directory {
                 sources,
                 logs,
-                given_up: AbandonedRows::read(path)?,
+                abandoned: AbandonedRows::read(path)?,
                 marks: RestoreMark::read_all(path)?,
             });
         }
@@ -92,8 +92,8 @@ impl LostRows {
         let mut all = Vec::new();
         for partition in (0..snapshot.users().spec.partitions).map(PartitionId::user) {
             let losses = losses.of(partition);
-            let mut given_up = directories.iter().filter_map(|directory| directory.given_up.as_ref());
-            if losses.partitions().next().is_none() && !given_up.any(|rows| rows.partition == partition) {
+            let mut abandoned = directories.iter().filter_map(|directory| directory.abandoned.as_ref());
+            if losses.partitions().next().is_none() && !abandoned.any(|rows| rows.partition == partition) {
                 continue;
             }
 
@@ -139,13 +139,13 @@ impl Collector<'_> {
     fn add(
         &mut self,
         source: usize,
-        Directory { sources, logs, given_up, marks }: &mut Directory<'_>,
+        Directory { sources, logs, abandoned, marks }: &mut Directory<'_>,
     ) -> io::Result<()> {
         let partition = self.partition;
         if let Some(written) = marks.iter().rev().find_map(|mark| mark.written(partition, &self.losses)) {
             self.layers.add_use(source, written);
         }
-        if let Some(rows) = given_up.take_if(|rows| rows.partition == partition) {
+        if let Some(rows) = abandoned.take_if(|rows| rows.partition == partition) {
             self.layers.add_abandoned(source, rows.ranges);
         }
 

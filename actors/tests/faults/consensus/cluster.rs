@@ -31,7 +31,7 @@ async fn a_lone_voter_bootstraps_and_commits_at_once() {
     let again = handle
         .bootstrap_cluster(founding(), &Default::default(), &Default::default(), world.deadline())
         .await;
-    assert_eq!(again, Ok(CommandOutcome::AlreadyFounded { id: founding().id }));
+    assert_eq!(again, Ok(CommandOutcome::AlreadyBootstrapped { id: founding().id }));
     assert_eq!(handle.state().borrow().state.version(), Version(1));
 }
 
@@ -48,8 +48,8 @@ async fn three_voters_apply_the_same_commands() {
     world.wait_for_version(&all, Version(5)).await;
     for follower in ["n2", "n3"] {
         let handle = world.handle(follower);
-        let refused = handle.commit(next_snapshot(&handle), world.deadline()).await;
-        assert_eq!(refused, Err(CommitError::NotLeader { hint: Some(name("n1")) }));
+        let rejected = handle.commit(next_snapshot(&handle), world.deadline()).await;
+        assert_eq!(rejected, Err(CommitError::NotLeader { hint: Some(name("n1")) }));
         assert_eq!(handle.state().borrow().state.bootstrap, Some(founding()));
         assert_eq!(handle.metrics().borrow().voters, world.voters_of(&all));
         assert_eq!(handle.metrics().borrow().elections, 1);
@@ -247,10 +247,10 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     let missing = [(world.handle("n4").store_id(), name("n5"))].into();
     let mut bad = world.voters_of(&["n1", "n2"]);
     bad.extend::<tumen_core::cluster::consensus::voters::Voters>(missing);
-    let refused = leader.set_voters(&bad, world.clock.now() + 500 * MS).await;
+    let rejected = leader.set_voters(&bad, world.clock.now() + 500 * MS).await;
     assert!(
-        matches!(refused, Err(CommitError::NotReady { reason: VoterNotReady::Silent, .. })),
-        "{refused:?}"
+        matches!(rejected, Err(CommitError::NotReady { reason: VoterNotReady::Silent, .. })),
+        "{rejected:?}"
     );
     assert_eq!(
         leader.set_voters(&world.voters_of(&["n1", "n2"]), world.deadline()).await,
@@ -307,12 +307,12 @@ async fn leadership_is_transferred_to_the_chosen_voter() {
         version = version.next();
         assert_eq!(world.publish(&all).await, version);
     }
-    let refused = world.handle("n1").transfer_leadership(&name("n9"), world.deadline()).await;
-    assert!(matches!(refused, Err(CommitError::NotReady { reason: VoterNotReady::NotVoter, .. })));
+    let rejected = world.handle("n1").transfer_leadership(&name("n9"), world.deadline()).await;
+    assert!(matches!(rejected, Err(CommitError::NotReady { reason: VoterNotReady::NotVoter, .. })));
     // A silent node can't take over, so the leader continues.
     world.cut_off("n3");
-    let refused = world.handle("n1").transfer_leadership(&name("n3"), world.clock.now() + 200 * MS).await;
-    assert!(matches!(refused, Err(CommitError::NotReady { .. })), "{refused:?}");
+    let rejected = world.handle("n1").transfer_leadership(&name("n3"), world.clock.now() + 200 * MS).await;
+    assert!(matches!(rejected, Err(CommitError::NotReady { .. })), "{rejected:?}");
     assert_eq!(world.publish(&["n1", "n2"]).await, version.next());
 }
 
@@ -372,10 +372,10 @@ async fn invalid_messages_and_commands_are_dropped_or_rejected() {
         handle.deliver(&name("n1"), &vec![byte; byte as usize]);
     }
     handle.deliver(&name("n1"), &vec![0; 2 << 20]);
-    let Command::FoundCluster(mut huge) = Command::FoundCluster(founding()) else { unreachable!() };
+    let Command::Bootstrap(mut huge) = Command::Bootstrap(founding()) else { unreachable!() };
     huge.groups[0].1.strategy = "x".repeat(2 << 20);
-    let refused = world.handle("n1").commit(Command::FoundCluster(huge), world.deadline()).await;
-    assert!(matches!(refused, Err(CommitError::TooLong { .. })), "{refused:?}");
+    let rejected = world.handle("n1").commit(Command::Bootstrap(huge), world.deadline()).await;
+    assert!(matches!(rejected, Err(CommitError::TooLong { .. })), "{rejected:?}");
     let past = world.handle("n1").commit(next_snapshot(&handle), tumen_core::MonotonicTime::ZERO).await;
     assert_eq!(past, Err(CommitError::Timeout { maybe_applied: false }));
     world.publish(&["n1", "n2", "n3"]).await;

@@ -41,8 +41,6 @@ struct NetState {
     cut: BTreeSet<(NodeName, NodeName)>,
     /// Time that each message takes.
     delay: Duration,
-    /// The nodes that pass for versions before 0.1.6, with their leases.
-    older: BTreeMap<NodeName, Duration>,
 }
 
 impl Net {
@@ -57,10 +55,6 @@ struct Port {
 }
 
 impl RaftPort for Port {
-    fn older_lease(&self, node: &NodeName) -> Option<Duration> {
-        self.net.lock().older.get(node).copied()
-    }
-
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), PortError> {
         let state = self.net.lock();
         let handle = state.handles.get(to).cloned().ok_or(PortError::Unreachable)?;
@@ -193,11 +187,6 @@ impl World {
         self.net.lock().delay = time / 2;
     }
 
-    /// Lets a node pass for a version before 0.1.6 with this lease.
-    pub fn roll_back(&self, name: &str, lease: Duration) {
-        self.net.lock().older.insert(NodeName::new(name).unwrap(), lease);
-    }
-
     pub fn heal(&self) {
         self.net.lock().cut.clear();
     }
@@ -214,7 +203,7 @@ impl World {
         self.clock.now() + PATIENCE
     }
 
-    /// Founds a cluster with these nodes as voters. The first one is the founder.
+    /// Founds a cluster with these nodes as voters. The first one is the bootstrapping node.
     pub async fn found(&mut self, names: &[&str]) {
         self.start_all(names).await;
         let others = self.voters_of(&names[1..]);
@@ -222,7 +211,7 @@ impl World {
             .handle(names[0])
             .bootstrap_cluster(founding(), &Default::default(), &others, self.deadline())
             .await;
-        assert_eq!(outcome, Ok(CommandOutcome::Founded));
+        assert_eq!(outcome, Ok(CommandOutcome::Bootstrapped));
     }
 
     /// Waits until one of these nodes leads with a majority behind it, and returns its name.
@@ -305,7 +294,7 @@ pub fn founding() -> BootstrapRecord {
     BootstrapRecord {
         id: ClusterId(7),
         name: ClusterName::new("shop").unwrap(),
-        founded_at: UnixMillis(1),
+        bootstrapped_at: UnixMillis(1),
         generation: Generation(1),
         groups: vec![(GroupId::Users, spec())],
     }

@@ -39,7 +39,7 @@ pub fn greeting(cluster: &str, node: &str, boot: u64, address: &str, protocol: u
         groups: Vec::new(),
         lease: tumen_core::cluster::consensus::lease::Config::default(),
         consistency: tumen_core::cluster::membership::sides::SplitPolicy::Majority,
-        requirements: None,
+        admission: None,
     }
 }
 
@@ -240,14 +240,14 @@ impl TestNode {
         while self.transport.cast(to, Channel::Topic, &body).is_ok() {
             casts += 1;
         }
-        let refused = Arc::new(Mutex::new(None));
-        while refused.lock().expect("no panic").is_none() {
-            let refused = Arc::clone(&refused);
+        let rejected = Arc::new(Mutex::new(None));
+        while rejected.lock().expect("no panic").is_none() {
+            let rejected = Arc::clone(&rejected);
             let encode = |buffer: &mut bytes::BytesMut| buffer.extend_from_slice(&body);
             let within = Duration::from_secs(60);
             self.transport.request(to, Service::Application, within, encode, move |outcome| {
                 if let Err(error) = outcome {
-                    *refused.lock().expect("no panic") = Some(error);
+                    *rejected.lock().expect("no panic") = Some(error);
                 }
             });
             requests += 1;
@@ -308,7 +308,7 @@ fn describe(event: &Event) -> String {
     match event {
         Event::SessionUp { peer, session } => format!("up {} {session}", peer.info.id.node),
         Event::SessionDown { peer, session, reason } => format!("down {} {session} {reason:?}", peer.node),
-        Event::Refused { refusal: rejection, by_us, .. } => {
+        Event::Rejected { rejection, by_us, .. } => {
             let kind = format!("{rejection:?}");
             let kind = kind.split([' ', '(']).next().unwrap_or_default().to_owned();
             format!("refused {kind} {}", if *by_us { "by us" } else { "by them" })

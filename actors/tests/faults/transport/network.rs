@@ -101,8 +101,8 @@ async fn hostile_bytes_close_the_connection_and_disturb_nobody() {
     }
     lab.until("a", "counts", |counts| counts.contains(&format!("hostile: {}", offences.len()))).await;
     // Without the cookie, the node doesn't read the greeting, but it returns the reason for the rejection.
-    let refused = say(&address, &statement(3, &[0; 35])).await;
-    assert!(refused.len() > 50, "a refusal came back");
+    let rejected = say(&address, &statement(3, &[0; 35])).await;
+    assert!(rejected.len() > 50, "a refusal came back");
     lab.until("a", "log", |log| log.ends_with("refused Cookie by us")).await;
     // A port scan or an abandoned connection doesn't count as hostile.
     for part in [0, 20] {

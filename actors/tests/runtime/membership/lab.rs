@@ -69,7 +69,7 @@ impl Lab {
             groups: vec![],
             lease: tumen_core::cluster::consensus::lease::Config::default(),
             consistency: tumen_core::cluster::membership::sides::SplitPolicy::Majority,
-            requirements: None,
+            admission: None,
         };
         let greet = Arc::new(move || greeting.clone());
         let transport = self.world.node(greet, Cookie::none(), Settings::default());

@@ -169,6 +169,6 @@ impl RunningWorker for Primary {
         assert!(change != PANICS_LATER.as_bytes(), "as requested");
         let Self { gatherer, journal } = self;
         let apply = || drop(gatherer.apply(&change));
-        journal.commit(change.clone(), apply).map_err(|err| MergeError::Refused(err.to_string()))
+        journal.commit(change.clone(), apply).map_err(|err| MergeError::Rejected(err.to_string()))
     }
 }

@@ -103,7 +103,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         labels: Default::default(),
         weight: 100,
         is_caller: false,
-        hidden_feature: None,
+        credentials: None,
         removed_kinds: Default::default(),
         supervisor: None,
         groups: vec![(GroupId::Users, spec)],

@@ -20,8 +20,8 @@ use indicatif::HumanDuration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tumen::http::shapes::MissingData;
-use tumen::text::{self, TextError};
+use tumen::__cli::shapes::MissingData;
+use tumen::__cli::text::{self, TextError};
 use tumen_actors::durable;
 
 use super::create::{bar, now_ms};
@@ -243,17 +243,16 @@ impl NewArchive {
 
     /// Writes the manifest, which completes the backup.
     pub(crate) fn complete(&self, manifest: &Manifest) -> Result<(), CliError> {
-        let (partial, mut file) = self.create("backup.json.partial")?;
         let checksum = checksum_of(serde_json::to_value(manifest).map_err(io::Error::from)?);
-        let json = serde_json::to_vec_pretty(&Sealed { manifest, checksum })
-            .map_err(io::Error::from)
-            .map_err(file_error(&partial))?;
-        file.write_all(&json).and_then(|()| file.write_all(b"\n")).map_err(file_error(&partial))?;
-        file.sync_all().map_err(file_error(&partial))?;
-        let name = if manifest.missing.is_empty() { MANIFEST } else { INCOMPLETE };
+        let path = self.dir.join(if manifest.missing.is_empty() { MANIFEST } else { INCOMPLETE });
+
         // The names of the other files come first, so that no manifest lists a file that a power cut has taken.
         durable::sync(&self.dir).map_err(file_error(&self.dir))?;
-        durable::rename(&partial, &self.dir.join(name)).map_err(file_error(&partial))
+        durable::write(&path, 0o666, |to| {
+            serde_json::to_writer_pretty(&mut *to, &Sealed { manifest, checksum })?;
+            to.write_all(b"\n")
+        })
+        .map_err(file_error(&path))
     }
 
     /// Removes the files written so far.

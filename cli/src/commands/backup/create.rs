@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
-use tumen::http::shapes::{
+use tumen::__cli::shapes::{
     BackupContents, BackupSettings, CompleteBackup, LastBackup, MissingData, UnregisteredKinds,
 };
 
@@ -149,7 +149,7 @@ fn kinds_to_write<'a>(contents: &'a BackupContents, args: &BackupArgs) -> Result
     if !unsupported.is_empty() {
         let without: Vec<String> = unsupported.iter().map(|kind| format!("--without {kind}")).collect();
         return Err(CliError::Backup(format!(
-            "workers of these kinds have state that cannot be backed up: {}. Nothing was written. Implement tumen::Backup for them and \
+            "workers of these kinds have state that cannot be backed up: {}. Nothing was written. Implement tumen::worker::Backup for them and \
              register them with .backs_up(), or exclude them with {}",
             unsupported.join(", "),
             without.join(" ")

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use tumen::http::shapes::{MissingData, PartitionDetail};
+use tumen::__cli::shapes::{MissingData, PartitionDetail};
 use tumen_core::PartitionId;
-use tumen_core::compat::failure::backup_rejection;
+use tumen_core::partitions::failure::stored::backup_rejection;
 use tumen_core::partitions::reject_reason::RejectReason;
 
 use crate::commands::client::{CliError, Client};

@@ -22,11 +22,11 @@ use clap::Args;
 use indicatif::{HumanCount, ProgressBar};
 use parking_lot::Mutex;
 use serde::Serialize;
-use tumen::admin::MessageBacklog;
-use tumen::http::shapes::{
+use tumen::__cli::shapes::{
     BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, RestoreSupport, Restored,
     UnfinishedRestore,
 };
+use tumen::admin::MessageBacklog;
 use tumen_core::cluster::backup::restore::AWAITED;
 use tumen_core::entities::WORKER_KIND;
 

@@ -1,14 +1,13 @@
 //! `tumen state export` and `import`: a cluster's state as a file.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Write};
+use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
-use tumen::http::shapes::{Gaps, Import, MissingData};
+use tumen::__cli::shapes::{Gaps, Import, MissingData};
+use tumen::__cli::text;
 use tumen::state::{ClusterState, FORMAT, Imported, KvEntry, KvState};
-use tumen::text;
 use tumen_core::PartitionId;
 
 use super::missing::{Missing, missing_text};
@@ -148,11 +147,7 @@ fn write_file(export: &WithGaps<ClusterState>, path: &Path) -> Result<String, Cl
     let at = |err: io::Error| CliError::File { path: path.clone(), reason: err.to_string() };
 
     // The file is replaced only as a whole, so that an interrupted export leaves the old one intact.
-    let partial = path.with_added_extension("partial");
-    let mut to = BufWriter::new(File::create(&partial).map_err(at)?);
-    write(export, &mut to).map_err(at)?;
-    to.into_inner().map_err(|err| at(err.into_error()))?.sync_all().map_err(at)?;
-    tumen_actors::durable::rename(&partial, &path).map_err(at)?;
+    tumen_actors::durable::write(&path, 0o666, |mut to| write(export, &mut to)).map_err(at)?;
 
     let state = &export.data;
     let changed = match state.kv.iter().filter(|kv| !kv.exact).count() {

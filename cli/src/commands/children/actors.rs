@@ -1,7 +1,7 @@
 //! `tumen actors`: lists the actors that hang, crash or do not run, and restarts one.
 
 use clap::{Args, Subcommand};
-use tumen::http::shapes::{ActorRestarted, TroubledActors};
+use tumen::__cli::shapes::{ActorRestarted, TroubledActors};
 use tumen::supervision::{ActorId, TroubledActor};
 
 use crate::commands::client::{CliError, Client, CommonArgs};

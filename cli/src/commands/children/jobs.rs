@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::HumanDuration;
 use serde_json::json;
-use tumen::http::shapes::{JobRequested, Jobs};
+use tumen::__cli::shapes::{JobRequested, Jobs};
 use tumen::tasks::{Job, JobForm, JobRun, JobState, RunOutcome};
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};

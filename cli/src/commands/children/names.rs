@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
-use tumen::config::Value;
-use tumen::http::shapes::{
+use tumen::__cli::shapes::{
     AllMeta, Child, ChildStates, Children, Echoed, Meta, Moving, Registered, Registry, StartChild,
     StatesDeleted, Workers,
 };
+use tumen::config::Value;
 use tumen_core::names::children::needs::Needs;
 use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::supervision::Restart;
@@ -230,7 +230,8 @@ fn json(text: &str) -> Result<Box<RawValue>, String> {
 
 /// Parses an enum value from its name in JSON.
 fn named<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
-    serde_json::from_value(Json::String(tumen::text::cleaned(text).to_owned())).map_err(|err| err.to_string())
+    serde_json::from_value(Json::String(tumen::__cli::text::cleaned(text).to_owned()))
+        .map_err(|err| err.to_string())
 }
 
 fn restart(text: &str) -> Result<Restart, String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tumen::http::shapes::{ShardSets, ShardsPurged};
+use tumen::__cli::shapes::{ShardSets, ShardsPurged};
 use tumen::shards::{Mapping, ShardSet, ShardStatus};
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde_json::Value as Json;
-use tumen::http::shapes::{ConfigEntries, ConfigNews, ConfigWritten};
+use tumen::__cli::shapes::{ConfigEntries, ConfigNews, ConfigWritten};
 
 use super::check::{self, CheckArgs};
 use crate::commands::client::{CliError, Client, CommonArgs, Header, encoded};

@@ -1,7 +1,7 @@
 //! `tumen log-level` and `tumen reload`: commands for the process of the contacted node.
 
 use clap::Args;
-use tumen::http::shapes::{LogLevel, Reloaded, SetLogLevel};
+use tumen::__cli::shapes::{LogLevel, Reloaded, SetLogLevel};
 
 use crate::commands::client::{CliError, Client, CommonArgs};
 use crate::commands::output::show;

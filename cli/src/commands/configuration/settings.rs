@@ -1,7 +1,7 @@
 //! `tumen cluster settings` and `tumen cluster set`: settings that all nodes share and that can be changed at run time.
 
 use clap::Subcommand;
-use tumen::http::shapes::{ClusterLease, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+use tumen::__cli::shapes::{ClusterLease, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
 use tumen_core::cluster::replication::quorum_floor;
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};

@@ -148,7 +148,7 @@ struct ExportLine {
     key: String,
     unreadable: Option<String>,
     end: Option<u64>,
-    error: Option<tumen::http::shapes::Error>,
+    error: Option<tumen::__cli::shapes::Error>,
 }
 
 impl EntityArgs {

@@ -7,7 +7,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tumen::http::shapes;
+use tumen::__cli::shapes;
 use tumen::index::PAGE_LEN_MAX;
 
 use super::entity::printable;

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use sse_core::MessageEvent;
+use tumen::__cli::shapes::ErrorBody;
 use tumen::entity::EventId;
-use tumen::http::shapes::ErrorBody;
 
 use super::entity::EntityArgs;
 use crate::commands::client::{CliError, Client, encoded};

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use tumen::http::shapes::{ClusterPurge, NodePurge};
+use tumen::__cli::shapes::{ClusterPurge, NodePurge};
 
 use crate::commands::client::{CliError, Client, CommonArgs};
 use crate::commands::confirmation::Consent;

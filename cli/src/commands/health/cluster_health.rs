@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use tumen::http::shapes::{ClusterHealth, HealthReason, HealthTally, NodesHealth, PartitionsHealth};
+use tumen::__cli::shapes::{ClusterHealth, HealthReason, HealthTally, NodesHealth, PartitionsHealth};
 use tumen_core::cluster::health::Status;
 
 use crate::commands::client::{CliError, Client, CommonArgs};

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tumen::http::shapes::{
+use tumen::__cli::shapes::{
     Cluster, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds, UnreachedSeed,
 };
 use tumen_core::cluster::backup::restore::AWAITED;
@@ -604,7 +604,7 @@ fn violation_finding(report: &Invariants) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tumen::http::shapes::Node;
+    use tumen::__cli::shapes::Node;
 
     fn node(name: &str, state: &str) -> Node {
         let boot = "1".into();

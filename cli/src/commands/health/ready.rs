@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use tumen::__cli::shapes::Ready;
 use tumen::config::Value;
-use tumen::http::shapes::Ready;
 
 use crate::commands::client::{CliError, Client, CommonArgs};
 use crate::commands::output::{ignore_broken_pipe, print_error, show};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use serde::Serialize;
+use tumen::__cli::shapes::{Cluster, Node, Partition, PartitionStats};
 use tumen::admin::Margin;
-use tumen::http::shapes::{Cluster, Node, Partition, PartitionStats};
 
 use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violations};
 use super::{cluster_health, doctor, margin};
@@ -32,26 +32,26 @@ pub(crate) fn status(client: &Client, json: bool) -> Result<(), CliError> {
         #[serde(skip_serializing_if = "Option::is_none")]
         two_clusters: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        restore: Option<&'a tumen::http::shapes::UnfinishedRestore>,
+        restore: Option<&'a tumen::__cli::shapes::UnfinishedRestore>,
         #[serde(skip_serializing_if = "Option::is_none")]
         backup_age_ms: Option<u64>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        catching_up: Vec<tumen::http::shapes::NodeCatchUp>,
-        data_format: &'a tumen::http::shapes::ClusterFormat,
+        catching_up: Vec<tumen::__cli::shapes::NodeCatchUp>,
+        data_format: &'a tumen::__cli::shapes::ClusterFormat,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        failback_paused: Vec<tumen::http::shapes::HealthReason>,
+        failback_paused: Vec<tumen::__cli::shapes::HealthReason>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        arbiter: Vec<tumen::http::shapes::HealthReason>,
+        arbiter: Vec<tumen::__cli::shapes::HealthReason>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-        storage: BTreeMap<String, tumen::http::shapes::NodeStorage>,
+        storage: BTreeMap<String, tumen::__cli::shapes::NodeStorage>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        set_aside: Vec<tumen::http::shapes::SetAside>,
+        set_aside: Vec<tumen::__cli::shapes::SetAside>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<tumen::index::IndexStatus>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         projections: Vec<tumen::admin::ProjectionStatus>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        lease: Option<tumen::http::shapes::ClusterLease>,
+        lease: Option<tumen::__cli::shapes::ClusterLease>,
         #[serde(skip_serializing_if = "Option::is_none")]
         margin: Option<Margin>,
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
+use tumen::__cli::shapes::Event;
 use tumen::config::Value;
-use tumen::http::shapes::Event;
 use tumen_core::backoff::Backoff;
 
 use crate::commands::client::{CliError, Client, Events, encoded};

@@ -1,7 +1,7 @@
 //! `tumen cluster found`, `former-copies` and `rejoin`: decisions that a node may not make without an operator.
 
 use clap::Args;
-use tumen::http::shapes::{Cluster, FormerCopies, GivenUp};
+use tumen::__cli::shapes::{Cluster, FormerCopies, GivenUp};
 
 use crate::commands::client::{CliError, Client, CommonArgs};
 use crate::commands::confirmation::{self, Consent};

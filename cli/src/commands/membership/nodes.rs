@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tumen::http::shapes::{Cluster, Departed, Node, NodeLabels, PartitionStats};
+use tumen::__cli::shapes::{Cluster, Departed, Node, NodeLabels, PartitionStats};
 
 use crate::commands::client::{CliError, Client, ParsedResponse};
 use crate::commands::output::{print_line, table};

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanDuration;
+use tumen::__cli::shapes::UndeliveredMessages;
 use tumen::admin::{MessageBacklog, UndeliveredMessage};
-use tumen::http::shapes::UndeliveredMessages;
 
 use super::message_check;
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};

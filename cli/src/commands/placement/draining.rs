@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tumen::__cli::shapes::{Cluster, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 use tumen::config::Value;
-use tumen::http::shapes::{Cluster, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 
 use crate::commands::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
 use crate::commands::output::{print_error, print_line, show};

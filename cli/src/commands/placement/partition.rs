@@ -3,7 +3,7 @@
 mod accept_loss;
 
 use clap::Subcommand;
-use tumen::http::shapes::{CopyDetail, PartitionDetail, PartitionIds};
+use tumen::__cli::shapes::{CopyDetail, PartitionDetail, PartitionIds};
 
 use super::load_balance;
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tumen::http::shapes::{Partition, PartitionStats, Partitions};
+use tumen::__cli::shapes::{Partition, PartitionStats, Partitions};
 
 use crate::commands::client::{CliError, Client, encoded};
 use crate::commands::output::{show, table};

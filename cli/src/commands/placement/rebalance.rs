@@ -3,7 +3,7 @@
 use std::io;
 
 use serde::Serialize;
-use tumen::http::shapes::{ClusterHealth, Plan, Rebalanced};
+use tumen::__cli::shapes::{ClusterHealth, Plan, Rebalanced};
 
 use super::child_balance;
 use crate::commands::client::{CliError, Client, encoded};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanCount;
-use tumen::http::salvage::{self, Content, Piece, Report};
+use tumen::__cli::salvage::{self, Content, Piece, Report};
 use tumen_actors::table::OlderRows;
 
 use crate::commands::backup::archive::{FileInfo, Manifest, NewArchive, NewFile, file_error};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use tumen::http::shapes::{Recover, Recovered, Recovery, RemainingPartition};
+use tumen::__cli::shapes::{Recover, Recovered, Recovery, RemainingPartition};
 use tumen_core::cluster::recovery::lost_majority::Kept;
 
 use crate::commands::client::{CliError, Client, CommonArgs};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use tumen::http::shapes::{ErrorBody, SetAside, SetAsideList};
+use tumen::__cli::shapes::{ErrorBody, SetAside, SetAsideList};
 use tumen_core::cluster::replication::capacity::ByteSize;
 
 use crate::commands::backup::restore::lost_rows::{self, LostRowsArgs};

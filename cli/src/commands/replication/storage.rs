@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tumen::http::shapes::ClusterStorage;
+use tumen::__cli::shapes::ClusterStorage;
 use tumen_core::cluster::replication::capacity::ByteSize;
 
 use crate::commands::client::{CliError, Client};

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use tumen::http::shapes::{CatchingUp, Compared, ComparedCopy, Copying, FullSync, Moves, NodeCatchUp};
+use tumen::__cli::shapes::{CatchingUp, Compared, ComparedCopy, Copying, FullSync, Moves, NodeCatchUp};
 
 use crate::commands::client::{CliError, Client};
 use crate::commands::entities::indexes;

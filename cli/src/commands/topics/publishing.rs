@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::Value as Json;
-use tumen::http::shapes::{Group, GroupMember, GroupMembers, Groups, Said, Topic, Topics};
+use tumen::__cli::shapes::{Group, GroupMember, GroupMembers, Groups, Said, Topic, Topics};
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};
 use crate::commands::output::{show, table};

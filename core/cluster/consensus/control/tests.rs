@@ -27,7 +27,7 @@ fn founding(id: u64) -> BootstrapRecord {
     BootstrapRecord {
         id: ClusterId(id),
         name: ClusterName::new("shop").unwrap(),
-        founded_at: UnixMillis(1),
+        bootstrapped_at: UnixMillis(1),
         generation: Generation(1),
         groups: vec![(GroupId::Users, spec(PARTITIONS))],
     }
@@ -82,19 +82,19 @@ fn publish(based_on: u64, snapshot: Snapshot) -> Command {
     Command::Publish { based_on: Version(based_on), outline: ProposedSnapshot::of(snapshot) }
 }
 
-fn founded() -> ControlState {
+fn bootstrapped() -> ControlState {
     let mut state = ControlState::default();
-    assert_eq!(state.apply(&Command::FoundCluster(founding(7))), CommandOutcome::Founded);
+    assert_eq!(state.apply(&Command::Bootstrap(founding(7))), CommandOutcome::Bootstrapped);
     state
 }
 
 #[test]
 fn a_cluster_is_bootstrapped_once() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     let before = state.clone();
     assert_eq!(
-        state.apply(&Command::FoundCluster(founding(8))),
-        CommandOutcome::AlreadyFounded { id: ClusterId(7) }
+        state.apply(&Command::Bootstrap(founding(8))),
+        CommandOutcome::AlreadyBootstrapped { id: ClusterId(7) }
     );
     assert_eq!(state, before);
 }
@@ -111,10 +111,10 @@ fn a_configuration_needs_a_bootstrap_and_leaves_snapshots_alone() {
     let mut state = ControlState::default();
     assert_eq!(
         state.apply(&write(1, ExpectedVersion::Anything)),
-        CommandOutcome::Invalid(Invalid::NotFounded)
+        CommandOutcome::Invalid(Invalid::NotBootstrapped)
     );
     assert_eq!(state, ControlState::default());
-    let mut state = founded();
+    let mut state = bootstrapped();
     state.apply(&publish(0, first(7)));
     let before = state.clone();
     let written = Written { version: ConfigVersion(1), changed: true };
@@ -152,13 +152,13 @@ fn a_cluster_begins_with_what_it_inherited_before_it_was_bootstrapped() {
             CommandOutcome::ConfigurationInherited
         );
     }
-    assert_eq!(state.apply(&Command::FoundCluster(founding(7))), CommandOutcome::Founded);
+    assert_eq!(state.apply(&Command::Bootstrap(founding(7))), CommandOutcome::Bootstrapped);
     assert!(state.configuration.under("").eq(previous.under("")));
     let next = Written { version: ConfigVersion(4), changed: true };
     assert_eq!(state.apply(&Command::Configure(write(4, "b"))), CommandOutcome::Configured(Ok(next)));
     let before = state.clone();
     let again = state.apply(&Command::InheritConfiguration(pieces[0].clone()));
-    assert_eq!((again, &state), (CommandOutcome::AlreadyFounded { id: ClusterId(7) }, &before));
+    assert_eq!((again, &state), (CommandOutcome::AlreadyBootstrapped { id: ClusterId(7) }, &before));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_bootstrap_names_the_users_partitions() {
         vec![(GroupId::Users, spec(0))],
     ] {
         let mut state = ControlState::default();
-        let outcome = state.apply(&Command::FoundCluster(BootstrapRecord { groups, ..founding(7) }));
+        let outcome = state.apply(&Command::Bootstrap(BootstrapRecord { groups, ..founding(7) }));
         assert_eq!(outcome, CommandOutcome::Invalid(Invalid::Groups));
         assert_eq!(state, ControlState::default());
     }
@@ -178,7 +178,7 @@ fn a_bootstrap_names_the_users_partitions() {
 
 #[test]
 fn snapshots_follow_each_other_and_the_slower_of_two_is_rejected() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Published { version: Version(1) });
     let mine = after(&first(7), 0);
     let yours = after(&first(7), 1);
@@ -190,29 +190,29 @@ fn snapshots_follow_each_other_and_the_slower_of_two_is_rejected() {
 #[test]
 fn a_snapshot_without_a_bootstrap_or_of_another_cluster_is_rejected() {
     let mut state = ControlState::default();
-    assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Invalid(Invalid::NotFounded));
-    let mut state = founded();
-    let mut refused = |snapshot: Snapshot| {
+    assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Invalid(Invalid::NotBootstrapped));
+    let mut state = bootstrapped();
+    let mut rejected = |snapshot: Snapshot| {
         let before = state.clone();
         let outcome = state.apply(&publish(0, snapshot));
         assert_eq!(state, before);
-        matches!(outcome, CommandOutcome::Invalid(Invalid::FoundingMismatch(_)))
+        matches!(outcome, CommandOutcome::Invalid(Invalid::BootstrapMismatch(_)))
     };
-    assert!(refused(first(8)));
-    assert!(refused(Snapshot { name: ClusterName::new("other").unwrap(), ..first(7) }.sealed()));
-    assert!(refused(Snapshot { generation: Generation(2), ..first(7) }.sealed()));
-    assert!(refused(Snapshot { version: Version(2), ..first(7) }.sealed()));
+    assert!(rejected(first(8)));
+    assert!(rejected(Snapshot { name: ClusterName::new("other").unwrap(), ..first(7) }.sealed()));
+    assert!(rejected(Snapshot { generation: Generation(2), ..first(7) }.sealed()));
+    assert!(rejected(Snapshot { version: Version(2), ..first(7) }.sealed()));
     let mut mode = first(7);
     mode.groups[0].spec.mode = Mode::Strong;
-    assert!(refused(mode.sealed()));
+    assert!(rejected(mode.sealed()));
     let mut epoch = first(7);
     epoch.groups[0].assignments[2].epoch = Epoch(u64::MAX);
-    assert!(refused(epoch.sealed()));
+    assert!(rejected(epoch.sealed()));
 }
 
 #[test]
 fn an_inconsistent_snapshot_and_one_that_does_not_continue_are_rejected() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     let broken = Snapshot { hash: 1, ..first(7) };
     let outcome = state.apply(&publish(0, broken));
     assert_eq!(outcome, CommandOutcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash)));
@@ -232,7 +232,7 @@ fn commands() -> impl Strategy<Value = Vec<(u8, u32)>> {
 fn command(state: &ControlState, (kind, number): (u8, u32)) -> Command {
     let next = || state.snapshot.as_ref().map_or_else(|| first(7), |last| after(last, number));
     match kind {
-        0 => Command::FoundCluster(founding(7 + u64::from(number % 2))),
+        0 => Command::Bootstrap(founding(7 + u64::from(number % 2))),
         1 => publish(u64::from(number % 4), next()),
         2 => publish(state.version().0, first(7)),
         3 => publish(state.version().0, Snapshot { hash: 3, ..next() }),
@@ -264,7 +264,7 @@ fn in_sync_update(state: &ControlState, number: u32) -> InSyncUpdate {
 #[test]
 fn in_sync_updates_apply_within_a_snapshot_and_an_earlier_proposal_is_rejected() {
     let mut state = ControlState::default();
-    state.apply(&Command::FoundCluster(founding(7)));
+    state.apply(&Command::Bootstrap(founding(7)));
     state.apply(&publish(0, first(7)));
     let snapshot = state.snapshot.clone().unwrap();
     let late = Snapshot { version: snapshot.version.next(), ..Snapshot::clone(&snapshot) }.sealed();
@@ -280,8 +280,8 @@ fn in_sync_updates_apply_within_a_snapshot_and_an_earlier_proposal_is_rejected()
             ..add_replica(Epoch(1), Revision::ZERO)
         },
     ]));
-    let outdated = Err(InSyncUpdateRefused::Outdated { epoch: Epoch(1), revision: Revision(1) });
-    let nowhere = Err(InSyncUpdateRefused::NoPartition(PartitionId { index: 7, ..partition }));
+    let outdated = Err(InSyncUpdateRejected::Outdated { epoch: Epoch(1), revision: Revision(1) });
+    let nowhere = Err(InSyncUpdateRejected::NoPartition(PartitionId { index: 7, ..partition }));
     assert_eq!(outcome, CommandOutcome::InSyncUpdated(vec![Ok(()), outdated.clone(), outdated, nowhere]));
     let now = state.snapshot.clone().unwrap();
     assert_eq!(
@@ -297,7 +297,7 @@ fn in_sync_updates_apply_within_a_snapshot_and_an_earlier_proposal_is_rejected()
 #[test]
 fn versions_go_on_over_every_round_number_and_only_from_the_one_in_force() {
     for last in [1_000_000, (1 << 20) - 1, 1 << 20, u64::from(u32::MAX), u64::MAX - 3] {
-        let mut state = founded();
+        let mut state = bootstrapped();
         state.snapshot = Some(Arc::new(Snapshot { version: Version(last), ..first(7) }.sealed()));
         for based_on in [last, last + 1] {
             let next = after(&state.snapshot.clone().unwrap(), 0);
@@ -316,7 +316,7 @@ fn versions_go_on_over_every_round_number_and_only_from_the_one_in_force() {
 
 #[test]
 fn a_proposed_snapshot_omits_the_in_sync_replicas_and_keeps_them() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     state.apply(&publish(0, first(7)));
     let add_replica = |index| {
         let partition = PartitionId { group: GroupId::Users, index };
@@ -341,8 +341,8 @@ fn a_proposed_snapshot_omits_the_in_sync_replicas_and_keeps_them() {
     let mut other = after(&next, 1);
     other.groups[0].assignments[1].revision = Revision::ZERO;
     other.groups[0].assignments[1].members = vec![replica(1)];
-    let refused = CommandOutcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash));
-    assert_eq!(state.apply(&publish(2, other.sealed())), refused);
+    let rejected = CommandOutcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash));
+    assert_eq!(state.apply(&publish(2, other.sealed())), rejected);
     assert_eq!(state.snapshot.as_deref(), Some(&next));
 }
 
@@ -357,7 +357,7 @@ proptest! {
             let outcome = state.apply(&command);
             prop_assert_eq!(&outcome, &twin.apply(&command), "deterministic");
             match outcome {
-                CommandOutcome::Founded => {
+                CommandOutcome::Bootstrapped => {
                     prop_assert_eq!(&before.bootstrap, &None);
                     prop_assert!(state.bootstrap.is_some());
                     prop_assert_eq!(&before.snapshot, &state.snapshot);
@@ -379,7 +379,7 @@ proptest! {
                         prop_assert!(snapshot.validate_after(previous).is_ok());
                     }
                 }
-                CommandOutcome::AlreadyFounded { .. } | CommandOutcome::Conflict { .. } | CommandOutcome::Invalid(_) => {
+                CommandOutcome::AlreadyBootstrapped { .. } | CommandOutcome::Conflict { .. } | CommandOutcome::Invalid(_) => {
                     prop_assert_eq!(&before, &state);
                 }
                 CommandOutcome::NoCommand | CommandOutcome::Configured(_) => {

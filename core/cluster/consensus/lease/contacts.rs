@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use super::{Config, FORMER_DEFAULT};
 use crate::ids::Term;
 use crate::time::MonotonicTime;
 
@@ -15,8 +14,6 @@ use crate::time::MonotonicTime;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Contacts {
     last: MonotonicTime,
-    /// Until then, leases may run that are longer than the snapshot records.
-    unknown_until: MonotonicTime,
     /// The newest term in which this voter stood.
     candidacy: Term,
     /// The latest contact among the votes in that term. `None` if a contact is unknown, or the result was already
@@ -27,7 +24,7 @@ pub struct Contacts {
 impl Contacts {
     /// Creates the record of a voter that starts. An earlier boot may have had contact until now.
     pub const fn new(now: MonotonicTime) -> Self {
-        Self { last: now, unknown_until: MonotonicTime::ZERO, candidacy: Term::ZERO, of_electors: None }
+        Self { last: now, candidacy: Term::ZERO, of_electors: None }
     }
 
     /// This voter is about to confirm a leader, which may be itself. Call this before the confirmation can count.
@@ -35,24 +32,16 @@ impl Contacts {
         self.last = self.last.max(now);
     }
 
-    /// Like `handle_contact`, for a leader that may not have `Feature::LeaseSetting`. Such a leader grants its own
-    /// default instead of a shorter automatic lease.
-    pub fn handle_unknown_leader(&mut self, now: MonotonicTime) {
-        self.handle_contact(now);
-        self.unknown_until = self.last + Config::default().with_drift(FORMER_DEFAULT);
-    }
-
-    /// Time since the last contact, to be read after a vote and sent with it. `None` means that the winner must wait
-    /// for a full lease.
-    pub fn silence(&self, now: MonotonicTime) -> Option<Duration> {
-        (now >= self.unknown_until).then(|| now.since(self.last))
+    /// Time since the last contact, to be read after a vote and sent with it.
+    pub fn silence(&self, now: MonotonicTime) -> Duration {
+        now.since(self.last)
     }
 
     /// This voter has voted for itself, and is about to request votes.
-    pub fn handle_candidacy(&mut self, now: MonotonicTime, term: Term) {
+    pub fn handle_candidacy(&mut self, term: Term) {
         if term > self.candidacy {
             self.candidacy = term;
-            self.of_electors = self.silence(now).map(|_| self.last);
+            self.of_electors = Some(self.last);
         }
     }
 

@@ -124,7 +124,7 @@ impl Grantor {
             term,
             // Each earlier leader's last quorum responded before this election, and its grants expire at most a lease
             // after that.
-            inherited_until: now + self.config.with_drift(self.setting.of_older_nodes()),
+            inherited_until: now + self.config.with_drift(self.setting.bound),
             elected_at: now,
             last_contact: None,
             longer_until: MonotonicTime::ZERO,
@@ -162,7 +162,7 @@ impl Grantor {
             // Only now is the bound known: a predecessor may have committed a longer one just before the election.
             state.inherited_until = match state.last_contact {
                 Some(contact) => contact + config.with_drift(setting.bound),
-                None => state.elected_at + config.with_drift(setting.of_older_nodes()),
+                None => state.elected_at + config.with_drift(setting.bound),
             };
         }
     }
@@ -187,7 +187,7 @@ impl Grantor {
         let mut releases_changed = false;
         let decision = match self.decide(now, request, newest, &mut releases_changed) {
             Ok(granted) => granted,
-            Err(err) => Decision::Refused(err),
+            Err(err) => Decision::Rejected(err),
         };
         RequestOutcome {
             reply: Reply { to: request.from.clone(), number: request.number, decision },
@@ -200,7 +200,7 @@ impl Grantor {
     pub fn handle_last_request(&mut self, request: &Request, newest: &Snapshot) -> RequestOutcome {
         let releases_changed =
             self.leader_state.as_mut().is_some_and(|state| state.record_releases(request, newest));
-        let decision = Decision::Refused(LeaseDenial::Leaving);
+        let decision = Decision::Rejected(LeaseDenial::Leaving);
         RequestOutcome {
             reply: Reply { to: request.from.clone(), number: request.number, decision },
             releases_changed,
@@ -332,8 +332,7 @@ impl Grantor {
         }
         let Setting { origin, length, bound, target, .. } = self.setting;
         if length > target {
-            // An older member has interrupted the change.
-            mark!("grantor: an older member has interrupted a change of the lease");
+            // The setting comes from an earlier version, which has interrupted the change.
             return Some(self.setting.begin(origin, target));
         }
         (bound == target || now >= state.longer_until.max(state.inherited_until))

@@ -69,7 +69,7 @@ pub struct Holder {
     has_unsent_releases: bool,
     returned: bool,
     paused: bool,
-    refusal: Option<LeaseDenial>,
+    rejection: Option<LeaseDenial>,
 }
 
 impl Holder {
@@ -91,7 +91,7 @@ impl Holder {
             has_unsent_releases: false,
             returned: false,
             paused: true,
-            refusal: None,
+            rejection: None,
         }
     }
 
@@ -128,7 +128,7 @@ impl Holder {
                 Decision::Granted { term, length, newest } => {
                     self.apply_grant(now, reply.number, term, length, newest);
                 }
-                Decision::Refused(reason) => self.apply_denial(now, reply.number, reason),
+                Decision::Rejected(reason) => self.apply_denial(now, reply.number, reason),
             }
         }
         self.publish_changes(now, previous_end)
@@ -233,8 +233,8 @@ impl Holder {
     }
 
     /// Reason why the last request was denied, if it was. A node that is not ready shows this reason.
-    pub const fn refusal(&self) -> Option<&LeaseDenial> {
-        self.refusal.as_ref()
+    pub const fn rejection(&self) -> Option<&LeaseDenial> {
+        self.rejection.as_ref()
     }
 
     /// The releases whose partitions have no new epoch in a snapshot yet.
@@ -256,7 +256,7 @@ impl Holder {
         }
         let Some(sent) = self.sent_requests.remove(&number) else { return };
         self.term = term;
-        self.refusal = None;
+        self.rejection = None;
         // The lease counts from the sending, because the leader counts from the arrival, which is never earlier.
         let lease_end = sent + length.min(self.config.length);
         if newest <= self.applied_snapshot {
@@ -292,7 +292,7 @@ impl Holder {
             LeaseDenial::NoQuorum | LeaseDenial::NotReady | LeaseDenial::NotMember | LeaseDenial::Leaving => {
             }
         }
-        self.refusal = Some(reason);
+        self.rejection = Some(reason);
         self.next_request_at = self.next_request_at.min(now + self.config.retry_every());
     }
 

@@ -22,7 +22,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::FORMER_DEFAULT;
+use super::DEFAULT_LENGTH;
 use crate::ids::Term;
 use crate::time::MonotonicTime;
 
@@ -111,7 +111,7 @@ impl Need {
         self.lapses.push(now);
         if self.lapses.len() >= LAPSES_MAX {
             self.lapses.clear();
-            self.for_overload = if length < FORMER_DEFAULT { FORMER_DEFAULT } else { FORMER_DEFAULT * 2 };
+            self.for_overload = if length < DEFAULT_LENGTH { DEFAULT_LENGTH } else { DEFAULT_LENGTH * 2 };
             self.overloaded_until = now + OVERLOADED_FOR;
         }
     }

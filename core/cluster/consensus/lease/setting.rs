@@ -10,10 +10,8 @@
 
 use std::time::Duration;
 
-use crate::cluster::feature::Feature;
-use crate::cluster::placement::snapshot::Snapshot;
-pub use crate::compat::lease::FORMER_DEFAULT;
-
+/// The lease of a node that knows no setting yet. An automatic lease also takes this length under overload.
+pub const DEFAULT_LENGTH: Duration = Duration::from_millis(1500);
 /// The shortest automatic lease. A new cluster begins with it.
 pub const AUTOMATIC_MIN: Duration = Duration::from_millis(600);
 /// The longest automatic lease.
@@ -26,7 +24,7 @@ pub enum Origin {
     Automatic,
     /// A user.
     Set,
-    /// The cluster has it from an older version, or began in an older format.
+    /// The cluster has it from the settings of its nodes, and doesn't adapt it.
     Inherited,
 }
 
@@ -52,13 +50,9 @@ impl Setting {
         Self { origin, length, bound: length, target: length, started_with: None }
     }
 
-    /// Returns the setting in force under `snapshot`, for a node that had this one before.
-    #[must_use]
-    pub fn under(self, snapshot: &Snapshot) -> Self {
-        match Self::recorded_in(snapshot) {
-            Some(recorded) if snapshot.all_have(Feature::LeaseSetting) => recorded,
-            recorded => self.beside_older_nodes(recorded),
-        }
+    /// Returns the bound, or [`DEFAULT_LENGTH`] if that is longer and no user has chosen the lease.
+    pub fn with_default(self) -> Duration {
+        if self.origin == Origin::Automatic { self.bound.max(DEFAULT_LENGTH) } else { self.bound }
     }
 
     /// Returns whether the second step of a change is missing.
@@ -69,8 +63,7 @@ impl Setting {
     /// The first step of a change. It is safe at any time, also during another change.
     #[must_use]
     pub fn begin(self, origin: Origin, target: Duration) -> Self {
-        let bound = if origin == Origin::Automatic { self.bound } else { self.of_older_nodes() };
-        Self { origin, length: self.length.min(target), bound: bound.max(target), target, ..self }
+        Self { origin, length: self.length.min(target), bound: self.bound.max(target), target, ..self }
     }
 
     /// The second step. Only [`Grantor::next_step`](super::Grantor::next_step) knows when it is safe.

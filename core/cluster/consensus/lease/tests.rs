@@ -100,7 +100,7 @@ fn grant_reply(request: &Request, term: u64, length: Duration, newest: u64) -> R
 }
 
 fn rejection_reply(request: &Request, reason: LeaseDenial) -> Reply {
-    Reply { to: request.from.clone(), number: request.number, decision: Decision::Refused(reason) }
+    Reply { to: request.from.clone(), number: request.number, decision: Decision::Rejected(reason) }
 }
 
 /// `b` has applied snapshot 1, in which it is primary under epoch 1.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{AUTOMATIC_MAX, AUTOMATIC_MIN, Config, FORMER_DEFAULT};
+use super::{AUTOMATIC_MAX, AUTOMATIC_MIN, Config, DEFAULT_LENGTH};
 use crate::time::MonotonicTime;
 
 /// Lengths are multiples of this many milliseconds, so that they rarely change.
@@ -33,7 +33,7 @@ impl Tuner {
     /// The shortest automatic lease of a cluster with this number of members.
     pub fn shortest(config: &Config, members: usize) -> Duration {
         let for_members = PER_MEMBER.saturating_mul(u32::try_from(members).unwrap_or(u32::MAX));
-        rounded(for_members.clamp(AUTOMATIC_MIN, FORMER_DEFAULT)).max(config.election_timeout_max * 2)
+        rounded(for_members.clamp(AUTOMATIC_MIN, DEFAULT_LENGTH)).max(config.election_timeout_max * 2)
     }
 
     /// Returns whether a need can have an effect. Others need not be sent.

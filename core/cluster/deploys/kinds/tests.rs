@@ -1,6 +1,5 @@
 use super::*;
 use crate::cluster::consensus::lease;
-use crate::cluster::membership::greeting::PeerRejection;
 use crate::cluster::membership::member::Status;
 use crate::cluster::membership::sides::SplitPolicy;
 use crate::ids::{NAME_LEN_MAX, StoreId};
@@ -41,7 +40,7 @@ fn greeting(snapshot: &Snapshot, member: usize, replicated: &[&str]) -> Greeting
         modes: replicated.iter().map(|name| (kind(name), None)).collect(),
         lease: lease::Config::default(),
         consistency: SplitPolicy::Majority,
-        requirements: None,
+        admission: None,
     }
 }
 
@@ -154,38 +153,4 @@ fn a_node_never_changes_its_kind_ids_within_a_cluster() {
     other.cluster = ClusterId(2);
     assert_eq!(known.handle_snapshot(&other, &me), Ok(()));
     assert_eq!(known.adopted(), Some(&Adopted { cluster: ClusterId(2), kind_ids: kind_ids(&["bonus"]) }));
-}
-
-#[test]
-fn an_older_node_with_other_replicated_workers_is_rejected() {
-    let mut snapshot = cluster(&[&[NEW], &[], &[NEW]]);
-    let credits = kind_ids(&["credits"]);
-    credits.record_in([&mut snapshot.members[0].info]);
-    let ours = greeting(&snapshot, 0, &["bonus", "credits"]).with_kind_ids(snapshot.cluster, &credits);
-    let verdict = |peer: &Greeting| {
-        let mut known = program(&[], &[]);
-        known.handle_peer_up(peer);
-        assert_eq!(known.admits(&snapshot, &peer.info), ours.check_peer(peer).is_ok());
-        ours.check_peer(peer)
-    };
-    let mut grown = greeting(&snapshot, 1, &["bonus", "credits"]);
-    let rejection = verdict(&grown).unwrap_err();
-    assert!(matches!(rejection, PeerRejection::SettingsDiffer(_)));
-    assert!(rejection.to_string().contains("[credits] here and [bonus, credits] there"), "{rejection}");
-    assert_eq!(verdict(&greeting(&snapshot, 1, &["credits", WORKER_KIND])), Ok(()));
-    assert_eq!(verdict(&greeting(&snapshot, 2, &["bonus"])), Ok(()));
-    grown.info.weight = 0;
-    assert_eq!(verdict(&grown), Ok(()));
-}
-
-#[test]
-fn a_later_kind_and_the_first_log_wait_until_no_older_node_is_left() {
-    let credits = kind_ids(&["credits"]);
-    let replicates = Mark::Replicates.service();
-    let runs = |snapshot: &Snapshot, name| snapshot.kind_obstacle(&credits, &kind(name), None).is_none();
-    let mut mixed = cluster(&[&[NEW, &replicates], &[]]);
-    let mut upgraded = cluster(&[&[NEW, &replicates], &[NEW]]);
-    assert!(runs(&mixed, "credits") && !runs(&mixed, "bonus") && runs(&upgraded, "bonus"));
-    (mixed.groups[0].spec.replicated, upgraded.groups[0].spec.replicated) = (false, false);
-    assert!(!mixed.gets_replicated_state() && upgraded.gets_replicated_state());
 }

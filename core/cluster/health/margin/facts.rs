@@ -7,7 +7,6 @@ use super::report::Tolerance;
 use crate::cluster::arbiter::has_outsiders;
 use crate::cluster::configuration::Configuration;
 use crate::cluster::consensus::voters::{Voters, voter_count};
-use crate::cluster::deploys::release::Release;
 use crate::cluster::health::zones;
 use crate::cluster::membership::departures::Departures;
 use crate::cluster::membership::member::{Member, Status};
@@ -29,7 +28,7 @@ pub struct Facts {
     /// The boots that this node has a session with, and its own.
     pub reached: BTreeSet<NodeBoot>,
     /// The pairs of members that reach each other only through a third one, each sorted.
-    pub cut_links: BTreeSet<[NodeName; 2]>,
+    pub broken_links: BTreeSet<[NodeName; 2]>,
     /// The counted replicas that are still missing data.
     pub lagging: LaggingReplicas,
     /// The nodes that stop or leave on purpose.
@@ -53,7 +52,7 @@ impl Facts {
             voters: Voters::new(),
             active_voters: BTreeSet::new(),
             reached,
-            cut_links: BTreeSet::new(),
+            broken_links: BTreeSet::new(),
             lagging,
             departures: Departures::of(configuration),
             floor: Floor::of(configuration),
@@ -73,15 +72,12 @@ impl Facts {
     /// Returns whether two members have a direct connection.
     pub(super) fn are_linked(&self, one: &NodeName, other: &NodeName) -> bool {
         let pair = [one.min(other).clone(), one.max(other).clone()];
-        one != other && !self.cut_links.contains(&pair)
+        one != other && !self.broken_links.contains(&pair)
     }
 
     /// Returns whether a member's counted replica has its data. It doesn't if the node has returned without its disk.
     pub(super) fn has_data(&self, member: &Member, partition: PartitionId) -> bool {
-        match self.lagging.get(member.id()) {
-            Some(lagging) => !lagging.contains(&partition),
-            None => member.info.release() < Release::V0_1_2,
-        }
+        self.lagging.get(member.id()).is_some_and(|lagging| !lagging.contains(&partition))
     }
 
     /// Returns whether the cluster continues automatically without a quorum of its name directories.

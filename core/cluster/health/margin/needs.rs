@@ -192,7 +192,7 @@ impl Needs {
     /// Two nodes without a direct link need a third node that reaches both, because a message passes through at most
     /// one relay.
     fn add_relays(&mut self, facts: &Facts, is_present: &[bool]) {
-        for [one, other] in &facts.cut_links {
+        for [one, other] in &facts.broken_links {
             let index_of = |name: &NodeName| self.snapshot.member_index(name.as_str());
             let Some(between) = index_of(one).zip(index_of(other)) else { continue };
 

@@ -37,14 +37,14 @@ fn peer(node: &str, marks: &[Mark]) -> Greeting {
         modes: Vec::new(),
         lease: lease::Config::default(),
         consistency: SplitPolicy::Majority,
-        requirements: None,
+        admission: None,
     }
 }
 
 fn member_of_a_cluster(node: &str) -> Greeting {
     let belongs = ClusterSummary {
         id: ClusterId(7),
-        founded_at: UnixMillis(0),
+        bootstrapped_at: UnixMillis(0),
         generation: Generation::ZERO,
         version: Version(1),
         members: 2,
@@ -61,12 +61,12 @@ fn founding(config: Config, members: &[KnownMember]) -> BootstrapDecision {
 #[test]
 fn a_node_that_nobody_can_know_bootstraps_at_once_and_another_listens_first() {
     let unknown = Config { is_findable: false, ..ALONE };
-    assert_eq!(founding(unknown, &[]).check(&[]), BootstrapAction::FoundCluster);
+    assert_eq!(founding(unknown, &[]).check(&[]), BootstrapAction::Bootstrap);
     let mut listens = founding(ALONE, &[]);
     assert!((0..LISTEN_CHECKS).all(|_| listens.check(&[]) == BootstrapAction::Listen));
     assert_eq!(listens.check(&[member_of_a_cluster("c")]), BootstrapAction::Join);
     assert!((0..LISTEN_CHECKS).all(|_| listens.check(&[]) == BootstrapAction::Listen), "it begins anew");
-    assert_eq!(listens.check(&[]), BootstrapAction::FoundCluster);
+    assert_eq!(listens.check(&[]), BootstrapAction::Bootstrap);
 }
 
 #[test]
@@ -85,27 +85,27 @@ fn silence_of_a_previous_member_never_bootstraps() {
     decision.handle_process_gone("c:1", false);
     assert_eq!(decision.check(&here), BootstrapAction::WaitForMembers(vec![c]));
     decision.handle_process_gone("c:1", true);
-    assert_eq!(decision.check(&here), BootstrapAction::FoundCluster);
+    assert_eq!(decision.check(&here), BootstrapAction::Bootstrap);
     assert_eq!(decision.check(&[]), BootstrapAction::WaitForMembers(vec![a]));
     decision.handle_process_gone("a:1", false);
-    assert_eq!(decision.check(&[]), BootstrapAction::FoundCluster);
+    assert_eq!(decision.check(&[]), BootstrapAction::Bootstrap);
 }
 
 #[test]
 fn an_operator_gives_up_silent_members_and_not_those_that_answer() {
     let mut decision = founding(ALONE, &[member("a", true)]);
-    assert!((0..=LISTEN_CHECKS).all(|_| decision.check(&[]) != BootstrapAction::FoundCluster));
+    assert!((0..=LISTEN_CHECKS).all(|_| decision.check(&[]) != BootstrapAction::Bootstrap));
     decision.abandon_members();
     assert_eq!(decision.check(&[member_of_a_cluster("c")]), BootstrapAction::Join);
     assert!((0..LISTEN_CHECKS).all(|_| decision.check(&[]) == BootstrapAction::Listen));
-    assert_eq!(decision.check(&[]), BootstrapAction::FoundCluster);
+    assert_eq!(decision.check(&[]), BootstrapAction::Bootstrap);
 }
 
 #[test]
 fn with_priority_for_availability_a_founder_waits_for_no_member() {
     let mut decision = founding(Config { waits_for_members: false, ..ALONE }, &[member("a", false)]);
     assert!((0..LISTEN_CHECKS).all(|_| decision.check(&[]) == BootstrapAction::Listen));
-    assert_eq!(decision.check(&[]), BootstrapAction::FoundCluster);
+    assert_eq!(decision.check(&[]), BootstrapAction::Bootstrap);
 }
 
 #[test]
@@ -114,15 +114,15 @@ fn of_several_founders_the_first_by_name_bootstraps() {
     let mut alone = founding(unknown, &[]);
     assert_eq!(
         alone.check(&[peer("a", &[])]),
-        BootstrapAction::FoundCluster,
+        BootstrapAction::Bootstrap,
         "one that was told to join founds nothing"
     );
-    assert_eq!(alone.check(&[peer("a", &[Mark::Founds])]), BootstrapAction::WaitForNodes);
-    assert_eq!(alone.check(&[peer("c", &[Mark::Founds])]), BootstrapAction::FoundCluster);
+    assert_eq!(alone.check(&[peer("a", &[Mark::Bootstraps])]), BootstrapAction::WaitForNodes);
+    assert_eq!(alone.check(&[peer("c", &[Mark::Bootstraps])]), BootstrapAction::Bootstrap);
     let mut together = founding(Config { expected_nodes: 3, ..ALONE }, &[]);
     assert_eq!(together.check(&[peer("c", &[])]), BootstrapAction::WaitForNodes);
     assert_eq!(together.check(&[peer("c", &[]), peer("a", &[])]), BootstrapAction::WaitForNodes);
-    assert_eq!(together.check(&[peer("c", &[]), peer("d", &[])]), BootstrapAction::FoundCluster);
+    assert_eq!(together.check(&[peer("c", &[]), peer("d", &[])]), BootstrapAction::Bootstrap);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn only_an_operator_ends_the_wait_for_a_silent_seed() {
         assert!((0..1_000).all(|_| decision.check(&peers) == BootstrapAction::WaitForSeeds(search.clone())));
 
         decision.abandon_members();
-        assert_eq!(decision.check(&peers), BootstrapAction::FoundCluster);
+        assert_eq!(decision.check(&peers), BootstrapAction::Bootstrap);
     }
 }
 
@@ -143,7 +143,7 @@ fn a_founder_listens_if_its_peers_could_have_bootstrapped_without_it() {
     let peers = [peer("c", &[]), peer("d", &[])];
     let mut decision = founding(Config { expected_nodes: 2, ..ALONE }, &[]);
     assert!((0..LISTEN_CHECKS).all(|_| decision.check(&peers) == BootstrapAction::Listen));
-    assert_eq!(decision.check(&peers), BootstrapAction::FoundCluster);
+    assert_eq!(decision.check(&peers), BootstrapAction::Bootstrap);
 }
 
 #[test]

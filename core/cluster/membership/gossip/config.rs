@@ -77,7 +77,7 @@ pub struct ConfigError {
 impl Config {
     /// Checks each setting against its limits and the related settings.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let refuse = |knob, value: String, must: String| -> Result<(), ConfigError> {
+        let reject = |knob, value: String, must: String| -> Result<(), ConfigError> {
             Err(ConfigError { knob, value, must })
         };
 
@@ -92,13 +92,13 @@ impl Config {
         ];
         for (knob, time) in times {
             if time < Duration::from_millis(1) || time > Duration::from_secs(30 * 86_400) {
-                return refuse(knob, format!("{time:?}"), "from 1 ms to 30 days".into());
+                return reject(knob, format!("{time:?}"), "from 1 ms to 30 days".into());
             }
         }
 
         let at_least = |knob, time: Duration, least: Duration, neighbour: &str| {
             if time < least {
-                return refuse(knob, format!("{time:?}"), format!("at least {least:?} ({neighbour})"));
+                return reject(knob, format!("{time:?}"), format!("at least {least:?} ({neighbour})"));
             }
             Ok(())
         };
@@ -113,16 +113,16 @@ impl Config {
             [("indirect_probes", self.indirect_probes), ("gossip_fanout", self.gossip_fanout)]
         {
             if !(1..=16).contains(&count) {
-                return refuse(knob, count.to_string(), "from 1 to 16".into());
+                return reject(knob, count.to_string(), "from 1 to 16".into());
             }
         }
         if !(2..=16_384).contains(&self.nodes_max) {
-            return refuse("nodes_max", self.nodes_max.to_string(), "from 2 to 16384".into());
+            return reject("nodes_max", self.nodes_max.to_string(), "from 2 to 16384".into());
         }
         // With a lower limit, the responses to ordinary probes of a few nodes would be rejected.
         if !(50..=1_000_000).contains(&self.packets_per_second_max) {
             let value = self.packets_per_second_max.to_string();
-            return refuse("packets_per_second_max", value, "from 50 to 1000000".into());
+            return reject("packets_per_second_max", value, "from 50 to 1000000".into());
         }
         Ok(())
     }
@@ -178,19 +178,19 @@ mod tests {
     fn the_default_is_in_range_and_neighbours_are_checked() {
         Config::default().check().unwrap();
         let ms = Duration::from_millis;
-        let refused = |change: fn(&mut Config)| {
+        let rejected = |change: fn(&mut Config)| {
             let mut config = Config::default();
             change(&mut config);
             config.check().unwrap_err().knob
         };
-        assert_eq!(refused(|c| c.probe_rtt = Duration::from_millis(126)), "probe_interval");
-        assert_eq!(refused(|c| c.suspicion = Duration::from_millis(249)), "suspicion");
-        assert_eq!(refused(|c| c.gossip_interval = Duration::from_millis(200)), "suspicion");
-        assert_eq!(refused(|c| c.news_window = Duration::ZERO), "news_window");
-        assert_eq!(refused(|c| c.forget_after = Duration::from_secs(7)), "forget_after");
-        assert_eq!(refused(|c| c.nodes_max = 1), "nodes_max");
-        assert_eq!(refused(|c| c.gossip_fanout = 0), "gossip_fanout");
-        assert_eq!(refused(|c| c.packets_per_second_max = 1), "packets_per_second_max");
+        assert_eq!(rejected(|c| c.probe_rtt = Duration::from_millis(126)), "probe_interval");
+        assert_eq!(rejected(|c| c.suspicion = Duration::from_millis(249)), "suspicion");
+        assert_eq!(rejected(|c| c.gossip_interval = Duration::from_millis(200)), "suspicion");
+        assert_eq!(rejected(|c| c.news_window = Duration::ZERO), "news_window");
+        assert_eq!(rejected(|c| c.forget_after = Duration::from_secs(7)), "forget_after");
+        assert_eq!(rejected(|c| c.nodes_max = 1), "nodes_max");
+        assert_eq!(rejected(|c| c.gossip_fanout = 0), "gossip_fanout");
+        assert_eq!(rejected(|c| c.packets_per_second_max = 1), "packets_per_second_max");
         let error = Config { probe_rtt: ms(200), ..Config::default() }.check().unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -60,7 +60,7 @@ pub enum PacketError {
     },
     /// SWIM rejected it.
     #[error("the membership protocol rejected the packet: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 pub(super) enum Packet<'a> {

@@ -43,7 +43,7 @@ impl Swim {
 
     /// Handles a packet of foca's own, after it was checked and filtered.
     pub(super) fn handle_data(&mut self, data: &[u8]) -> Result<(), PacketError> {
-        self.foca.handle_data(data, &mut self.actions).map_err(|error| refused(&error))
+        self.foca.handle_data(data, &mut self.actions).map_err(|error| rejected(&error))
     }
 
     pub(super) fn handle_timer(&mut self, timer: foca::Timer<Identity>) {
@@ -54,14 +54,14 @@ impl Swim {
     /// Applies states that were learned in another way. With `gossip`, they are also passed on.
     pub(super) fn apply(&mut self, members: Vec<Member<Identity>>, gossip: bool) -> Result<(), PacketError> {
         self.actions.changed_nodes.extend(members.iter().map(|member| member.id().name().clone()));
-        self.foca.apply_many(members.into_iter(), gossip, &mut self.actions).map_err(|error| refused(&error))
+        self.foca.apply_many(members.into_iter(), gossip, &mut self.actions).map_err(|error| rejected(&error))
     }
 
     /// Takes a newer identity than `revival`, which another node still reports for this node.
     pub(super) fn revive_after(&mut self, revival: u64) -> Result<(), PacketError> {
         let identity = self.foca.identity().revived_after(revival);
         self.actions.identity_renewed = true;
-        self.foca.change_identity(identity, &mut self.actions).map_err(|error| refused(&error))
+        self.foca.change_identity(identity, &mut self.actions).map_err(|error| rejected(&error))
     }
 
     /// Announces that the node leaves, and stops taking part.
@@ -99,8 +99,8 @@ impl Swim {
     }
 }
 
-fn refused(error: &foca::Error) -> PacketError {
-    PacketError::Refused(error.to_string())
+fn rejected(error: &foca::Error) -> PacketError {
+    PacketError::Rejected(error.to_string())
 }
 
 impl foca::Runtime<Identity> for SwimActions {

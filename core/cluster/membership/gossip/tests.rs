@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::world::{CUT_DETECTED_AFTER, World, info, name};
+use super::world::{BREAK_DETECTED_AFTER, World, info, name};
 use super::*;
 
 const fn ms(millis: u64) -> Duration {
@@ -131,8 +131,8 @@ fn five_percent_of_loss_raise_no_false_alarm() {
 #[test]
 fn a_cut_between_two_raises_no_alarm_while_a_third_vouches_for_both() {
     let mut world = settled(41, 4);
-    world.cut(1, 2);
-    world.run_for(CUT_DETECTED_AFTER + ms(30));
+    world.break_link(1, 2);
+    world.run_for(BREAK_DETECTED_AFTER + ms(30));
     world.run_for(ms(20_000));
     assert!(world.alarms.is_empty(), "{:?}", world.alarms);
     assert!(world.converged());
@@ -143,7 +143,7 @@ fn both_sides_of_a_split_see_themselves_and_heal() {
     for (count, side) in [(3, 1), (6, 3)] {
         let mut world = settled(51, count);
         for a in 0..side {
-            (side..count).for_each(|b| world.cut(a, b));
+            (side..count).for_each(|b| world.break_link(a, b));
         }
         let left: Vec<_> = (0..side).map(name).collect();
         let right: Vec<_> = (side..count).map(name).collect();
@@ -151,7 +151,7 @@ fn both_sides_of_a_split_see_themselves_and_heal() {
             |world: &World| world.view(0).live_nodes() == left && world.view(count - 1).live_nodes() == right;
         let took = world.run_until(ms(5000), apart);
         assert!(
-            took.is_some_and(|took| took < CUT_DETECTED_AFTER + world.config.detection_max(count)),
+            took.is_some_and(|took| took < BREAK_DETECTED_AFTER + world.config.detection_max(count)),
             "{took:?}"
         );
         world.run_for(ms(60_000));
@@ -329,8 +329,8 @@ fn packets_of_impostors_strangers_and_flooders_are_rejected() {
     assert_eq!(a.view().nodes.len(), 1);
 
     let sync = packet::sync(0);
-    let refused = (0..1000).filter(|_| a.handle_packet(at(2), &name(2), &sync).is_err()).count();
-    assert!((495..=505).contains(&refused), "{refused} of 1000 at once");
+    let rejected = (0..1000).filter(|_| a.handle_packet(at(2), &name(2), &sync).is_err()).count();
+    assert!((495..=505).contains(&rejected), "{rejected} of 1000 at once");
     assert!(a.handle_packet(at(1003), &name(2), &sync).is_ok(), "a second later it may speak again");
 
     let long = vec![2; PACKET_LEN_MAX + 1];
@@ -413,14 +413,14 @@ proptest! {
     fn garbled_packets_never_panic(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         which in any::<prop::sample::Index>(),
-        cut in any::<prop::sample::Index>(),
+        break_link in any::<prop::sample::Index>(),
     ) {
         let (mut membership, received) = node_with_packets();
         let mut packet = received[which.index(received.len())].to_vec();
         changes.iter().for_each(|(place, byte)| { let place = place.index(packet.len()); packet[place] = *byte; });
         for from in 1..4 {
             let _ = membership.handle_packet(at(900), &name(from), &packet);
-            let _ = membership.handle_packet(at(900), &name(from), &packet[..cut.index(packet.len())]);
+            let _ = membership.handle_packet(at(900), &name(from), &packet[..break_link.index(packet.len())]);
         }
         for millis in [1000, 1500, 2500, 9000] {
             membership.handle_timer(at(millis));

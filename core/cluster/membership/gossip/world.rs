@@ -1,7 +1,7 @@
 //! A simulation of many memberships, driven by one seed: sessions, delays, losses, crashes and freezes in virtual time.
 //!
 //! A session is an ordered stream, as in the transport. A node is dialled until it is forgotten. A crash closes its
-//! sessions immediately, and a broken link closes them after `CUT_DETECTED_AFTER`.
+//! sessions immediately, and a broken link closes them after `BREAK_DETECTED_AFTER`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::time::MonotonicTime;
 use crate::wire::PROTOCOL;
 
 /// Time from the failure of a link until both nodes' sessions close.
-pub(super) const CUT_DETECTED_AFTER: Duration = Duration::from_secs(1);
+pub(super) const BREAK_DETECTED_AFTER: Duration = Duration::from_secs(1);
 const REDIAL_AFTER: Duration = Duration::from_millis(200);
 
 pub(super) fn name(at: usize) -> NodeName {
@@ -45,7 +45,7 @@ pub(super) struct World {
     rng: SeededRng,
     nodes: BTreeMap<usize, Node>,
     sessions: BTreeSet<(usize, usize)>,
-    cuts: BTreeSet<(usize, usize)>,
+    broken: BTreeSet<(usize, usize)>,
     /// Arrival time of the last packet in each direction, because streams keep their order.
     arrivals: BTreeMap<(usize, usize), MonotonicTime>,
     queue: BTreeMap<(MonotonicTime, u64), Event>,
@@ -68,7 +68,7 @@ enum Event {
     Dial { from: usize, boot: u64, to: usize },
     Up { node: usize, boot: u64, peer: usize, peer_boot: u64 },
     Down { node: usize, peer: usize, peer_boot: u64 },
-    CutNoticed { pair: (usize, usize) },
+    BreakNoticed { pair: (usize, usize) },
 }
 
 impl World {
@@ -81,7 +81,7 @@ impl World {
             rng: SeededRng(seed),
             nodes: BTreeMap::new(),
             sessions: BTreeSet::new(),
-            cuts: BTreeSet::new(),
+            broken: BTreeSet::new(),
             arrivals: BTreeMap::new(),
             queue: BTreeMap::new(),
             queued: 0,
@@ -134,14 +134,14 @@ impl World {
         self.nodes.get_mut(&at).unwrap().frozen_until = until;
     }
 
-    pub(super) fn cut(&mut self, a: usize, b: usize) {
+    pub(super) fn break_link(&mut self, a: usize, b: usize) {
         let pair = (a.min(b), a.max(b));
-        self.cuts.insert(pair);
-        self.push(self.now + CUT_DETECTED_AFTER, Event::CutNoticed { pair });
+        self.broken.insert(pair);
+        self.push(self.now + BREAK_DETECTED_AFTER, Event::BreakNoticed { pair });
     }
 
     pub(super) fn heal(&mut self) {
-        self.cuts.clear();
+        self.broken.clear();
     }
 
     pub(super) fn membership(&mut self, at: usize) -> &mut Membership {
@@ -232,8 +232,8 @@ impl World {
                     membership.handle_session_down(now, &gone)
                 });
             }
-            Event::CutNoticed { pair } => {
-                if self.cuts.contains(&pair) {
+            Event::BreakNoticed { pair } => {
+                if self.broken.contains(&pair) {
                     let (a, b) = pair;
                     self.end_session(a, b);
                 }
@@ -288,7 +288,7 @@ impl World {
             return;
         }
         self.packets += 1;
-        if self.cuts.contains(&pair) || self.rng.below(1000) < self.loss {
+        if self.broken.contains(&pair) || self.rng.below(1000) < self.loss {
             return;
         }
         let at = self.arrival(from, to);
@@ -317,7 +317,7 @@ impl World {
         }
         let pair = (from.min(to), from.max(to));
         let reachable =
-            !self.cuts.contains(&pair) && self.frozen(to).is_none() && self.frozen(from).is_none();
+            !self.broken.contains(&pair) && self.frozen(to).is_none() && self.frozen(from).is_none();
         if reachable && from != to && self.nodes.contains_key(&to) && self.sessions.insert(pair) {
             let peer_boot = self.boot(to);
             let here = self.arrival(to, from);

@@ -1,9 +1,11 @@
 use std::time::Duration;
 
 use super::*;
+use crate::cluster::deploys::release::Release;
 use crate::cluster::deploys::version::ClusterVersion;
 use crate::cluster::membership::member::{Announcement, Status};
 use crate::cluster::membership::node_facts::NodeFacts;
+use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::UpgradePolicy;
 use crate::ids::{Boot, GroupId, NodeBoot};
 use crate::partitioner::Partitioner;
@@ -24,7 +26,7 @@ fn greeting(node: &str, boot: u64) -> Greeting {
         http: None,
         zone: None,
         weight: 100,
-        services: vec!["cart".into()],
+        services: services(Some(Release::CURRENT)),
         protocol: 1,
     };
     Greeting {
@@ -36,8 +38,15 @@ fn greeting(node: &str, boot: u64) -> Greeting {
         modes: vec![(Kind::new("cart").unwrap(), Some(Mode::Sync)), (Kind::new("stock").unwrap(), None)],
         lease: lease::Config::default(),
         consistency: SplitPolicy::Majority,
-        requirements: None,
+        admission: None,
     }
+}
+
+/// Returns the services of a node of this release. A node of 0.1.14 names none.
+fn services(release: Option<Release>) -> Vec<String> {
+    let facts = release.map(|release| NodeFacts { release, upgrade: UpgradePolicy::Auto, chosen_mode: None });
+    Announcement { workers: vec![Kind::new("cart").unwrap()], facts, ..Announcement::default() }
+        .into_services()
 }
 
 #[test]
@@ -73,6 +82,7 @@ fn every_setting_in_which_two_nodes_differ_is_named_with_both_values() {
     b.modes = vec![(Kind::new("cart").unwrap(), None), (Kind::new("stock").unwrap(), Some(Mode::Strong))];
     b.consistency = SplitPolicy::Available;
     b.lease.length = Duration::from_secs(3);
+    Mark::LeaseUnrecorded.add_to(&mut b.info);
     b.lease.drift_ppm = 50_000;
     let expected = [
         ("consistency", "majority", "available"),
@@ -176,12 +186,12 @@ fn of_several_reasons_the_one_that_explains_the_others_is_reported() {
 }
 
 fn summary(id: u64, members: u32, acknowledged: bool) -> Option<ClusterSummary> {
-    let founded_at = UnixMillis(id);
+    let bootstrapped_at = UnixMillis(id);
     let generation = Generation::ZERO;
     let version = Version(1);
     Some(ClusterSummary {
         id: ClusterId(id),
-        founded_at,
+        bootstrapped_at,
         generation,
         version,
         members,
@@ -210,44 +220,52 @@ fn two_clusters_that_neither_can_drop_reject_each_other() {
         let b = theirs.as_ref().unwrap();
         assert_eq!((a.meet(b), b.meet(a)), (meeting, opposite));
         let name = ClusterName::new("prod").unwrap();
-        let refused = |ours, theirs| match meeting {
+        let rejected = |ours, theirs| match meeting {
             MeetingOutcome::Conflict => Err(PeerRejection::TwoClusters { name: name.clone(), ours, theirs }),
             _ => Ok(()),
         };
         let ids = (a.id, b.id);
         let one = Greeting { member_of: ours.clone(), ..greeting("a", 1) };
         let other = Greeting { member_of: theirs.clone(), ..greeting("b", 1) };
-        assert_eq!(one.check_peer(&other), refused(ids.0, ids.1));
-        assert_eq!(other.check_peer(&one), refused(ids.1, ids.0));
+        assert_eq!(one.check_peer(&other), rejected(ids.0, ids.1));
+        assert_eq!(other.check_peer(&one), rejected(ids.1, ids.0));
         // Either cluster accepts a node that belongs to none yet.
         assert_eq!(one.check_peer(&greeting("c", 1)), Ok(()));
     }
 }
 
 #[test]
-fn after_the_switch_an_older_node_is_rejected_unless_its_cluster_is_the_one_that_stays() {
-    let cluster = |id, members| ClusterSummary {
-        id: ClusterId(id),
-        founded_at: UnixMillis(0),
+fn a_node_before_0_1_14_learns_how_to_upgrade() {
+    let mut peer = greeting("b", 1);
+    peer.info.services = services(None);
+    peer.info.services.retain(|entry| entry != "+letter-identities");
+    let ours = Greeting { admission: Some(Admission::default()), ..greeting("a", 1) };
+    let reason = ours.check_peer(&peer).unwrap_err().to_string();
+    assert!(reason.contains("upgrade b and all other nodes to 0.1.14 first"), "{reason}");
+}
+
+#[test]
+fn a_cluster_of_0_1_14_is_accepted_only_in_format_3() {
+    let ours = Greeting { admission: Some(Admission::default()), ..greeting("a", 1) };
+    let mut peer = greeting("b", 1);
+    peer.info.services = services(None);
+    peer.member_of = Some(ClusterSummary {
+        id: ClusterId(1),
+        bootstrapped_at: UnixMillis(0),
         generation: Generation::ZERO,
         version: Version::ZERO,
-        members,
+        members: 3,
         stranded: false,
-        has_client_data: members > 1,
-    };
-    let switched = |members| {
-        Greeting { member_of: Some(cluster(1, members)), ..greeting("a", 1) }.refusing_older_nodes()
-    };
-    let older = |member_of| Greeting { member_of, ..greeting("b", 1) };
-    for member_of in [None, Some(cluster(1, 3)), Some(cluster(2, 1))] {
-        let reason = switched(3).check_peer(&older(member_of)).unwrap_err().to_string();
-        assert!(reason.contains("start b with tumen 0.1.2 or later"), "{reason}");
-    }
-    assert_eq!(switched(1).check_peer(&older(Some(cluster(2, 3)))), Ok(()));
-    let mut newer = greeting("c", 1);
-    newer.info.services.push(Feature::Tables.service());
-    assert_eq!(switched(3).check_peer(&newer), Ok(()));
-    assert_eq!(switched(3).replicated_kinds(), newer.replicated_kinds());
+        has_client_data: true,
+    });
+    assert_eq!(ours.check_peer(&peer), Ok(()), "without a snapshot, it can't know its format");
+
+    Mark::LeaseRecorded.add_to(&mut peer.info);
+    let reason = ours.check_peer(&peer).unwrap_err().to_string();
+    assert!(reason.contains("run `tumen cluster upgrade` against b"), "{reason}");
+
+    peer.modes.push((Kind::new("tumen.format:3").unwrap(), None));
+    assert_eq!(ours.check_peer(&peer), Ok(()));
 }
 
 #[test]
@@ -255,13 +273,14 @@ fn a_cluster_that_raises_its_version_tells_an_older_node_how_to_join() {
     let mut snapshot =
         test_snapshot(1, &[(boot("a", 1), Status::Up)], &[(GroupId::Users, vec![(vec![0], 1)])]);
     ClusterVersion::UNRAISED.raising().record_in(&mut snapshot.members);
-    let member = Greeting { requirements: Some(Requirements::of(&snapshot)), ..greeting("a", 1) };
+    let mut admission = Admission::default();
+    admission.handle_snapshot(&snapshot);
+    let member = Greeting { admission: Some(admission), ..greeting("a", 1) };
 
     let mut peer = greeting("b", 1);
+    peer.info.services = services(None);
     let reason = member.check_peer(&peer).unwrap_err().to_string();
     assert!(reason.contains("start b with tumen 0.2.0 or later"), "{reason}");
 
-    let facts = NodeFacts { release: Release::CURRENT, upgrade: UpgradePolicy::Auto, chosen_mode: None };
-    peer.info.services = Announcement { facts: Some(facts), ..Announcement::default() }.into_services();
-    assert_eq!(member.check_peer(&peer), Ok(()));
+    assert_eq!(member.check_peer(&greeting("b", 1)), Ok(()));
 }

@@ -8,7 +8,7 @@ use crate::time::UnixMillis;
 fn side(id: u64, generation: u64, members: u32, stranded: bool) -> ClusterSummary {
     ClusterSummary {
         id: ClusterId(id),
-        founded_at: UnixMillis(0),
+        bootstrapped_at: UnixMillis(0),
         generation: Generation(generation),
         version: Version(1),
         members,
@@ -52,14 +52,14 @@ fn the_first_node_of_a_stranded_side_bootstraps_a_cluster_and_the_others_wait_fo
     };
     assert_eq!(
         check_repeatedly(&mut SideMonitor::default(), &first, &[neighbour("d", lost.clone())]),
-        Verdict::FoundCluster
+        Verdict::Bootstrap
     );
     let mut waits = SideMonitor::default();
     assert_eq!(check_repeatedly(&mut waits, &second, &[neighbour("c", lost.clone())]), Verdict::Stranded);
     // A new node that belongs to no cluster cannot found one.
     assert_eq!(
         check_repeatedly(&mut SideMonitor::default(), &second, &[neighbour("a", None)]),
-        Verdict::FoundCluster
+        Verdict::Bootstrap
     );
     // The wait for the first node is limited.
     for _ in 0..3 {
@@ -67,7 +67,7 @@ fn the_first_node_of_a_stranded_side_bootstraps_a_cluster_and_the_others_wait_fo
     }
     assert_eq!(
         waits.check(&second, false, lost.as_ref(), &[neighbour("c", lost.clone())]),
-        Verdict::FoundCluster
+        Verdict::Bootstrap
     );
     waits.handle_left();
     assert_eq!(waits.check(&second, false, lost.as_ref(), &[]), Verdict::Fine, "it looks anew");
@@ -79,7 +79,7 @@ fn no_node_bootstraps_a_cluster_while_a_neighbour_serves() {
     let serving = [neighbour("z", Some(side(2, 1, 1, false)))];
     let mut monitor = SideMonitor::default();
     for _ in 0..10 * STRANDED_AFTER_CHECKS {
-        assert_ne!(monitor.check(&name("a"), false, lost.as_ref(), &serving), Verdict::FoundCluster);
+        assert_ne!(monitor.check(&name("a"), false, lost.as_ref(), &serving), Verdict::Bootstrap);
     }
     assert_eq!(monitor.check(&name("a"), true, lost.as_ref(), &[]), Verdict::Fine);
     assert_eq!(monitor.check(&name("a"), false, lost.as_ref(), &[]), Verdict::Fine, "it counts anew");

@@ -7,6 +7,7 @@ use crate::ids::{NodeName, PartitionId};
 
 /// Why the coordinator did not carry out a request. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum AskError {
     /// This node is not the leader.
     #[error(
@@ -83,8 +84,7 @@ pub enum AskError {
     },
     /// Members run a version that does not support the request.
     #[error(
-        "{} run an older version of tumen, which does not support this request; nothing changed; \
-         upgrade them first", .0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+        "this request needs a newer version of tumen on {}; nothing changed; finish the upgrade first", .0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
     )]
     OlderNodes(Vec<NodeName>),
     /// The setting does not exist, is fixed, or cannot have this value.

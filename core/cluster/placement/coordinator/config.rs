@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::members::known_nodes::WindowConfig;
 use crate::cluster::consensus::lease;
-use crate::cluster::deploys::format::Format;
 use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::loopback::Loopback;
 use crate::cluster::membership::member::NodeInfo;
@@ -94,9 +93,6 @@ impl CrashDetection {
 pub struct Config {
     /// Number of nodes that must be present before partitions are created. Default 1.
     pub min_nodes: usize,
-    /// Newest format in which a new cluster may start if this node is among its first members. If that is not the
-    /// latest format, the node announces it with a [`Mark`](crate::cluster::membership::start_marks::Mark).
-    pub initial_format: Format,
     /// The release that this node announces. Only tests choose another one than [`Release::CURRENT`].
     pub release: Release,
     /// When the cluster raises its version. The node announces this, so that every leader obeys it.
@@ -138,7 +134,6 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             min_nodes: 1,
-            initial_format: Format::NEWEST,
             release: Release::CURRENT,
             upgrade: UpgradePolicy::Auto,
             chosen_mode: None,

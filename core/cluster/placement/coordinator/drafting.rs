@@ -18,11 +18,8 @@ use super::{Action, Coordinator, Now, PLANNING_PAUSE};
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::{BootstrapRecord, Command};
 use crate::cluster::consensus::lease::{Setting, SnapshotId};
-use crate::cluster::deploys::format::SwitchStage;
-use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::deploys::version::ClusterVersion;
-use crate::cluster::feature::Feature;
-use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::membership::member::{Member, Status, record_newest_format};
 use crate::cluster::membership::silent_members::Presence;
 use crate::cluster::placement::draft::Draft;
 use crate::cluster::placement::snapshot::{Mode, Snapshot};
@@ -86,7 +83,7 @@ impl Coordinator {
     /// How long a confirmation or a request counts as recent. This exceeds a short automatic lease, so that a leader
     /// whose round trips take longer than that lease can still commit a longer lease.
     fn patience(&self) -> Duration {
-        self.grantor.setting().of_older_nodes()
+        self.grantor.setting().with_default()
     }
 
     /// Plans the moves with late releases again, if an attempt is due.
@@ -98,7 +95,7 @@ impl Coordinator {
         self.late_releases.repeat_if_due(now, &mut self.follow_up);
     }
 
-    /// Begins the changes that the raise of the version waits for: the switch of formats, and the new default mode.
+    /// Begins the change to the new default mode, which the raise of the version waits for.
     fn prepare_raise(&mut self, now: MonotonicTime, snapshot: &Arc<Snapshot>) {
         let situation = Situation {
             snapshot,
@@ -107,10 +104,7 @@ impl Coordinator {
             is_changing_setting: self.setting_change.is_under_way(),
         };
 
-        // Neither request can be rejected, because all nodes run this release, and no setting is changing.
-        if !snapshot.has_tables() && self.version_raise.is_wanted(situation) {
-            drop(self.format_switch.request(snapshot, &self.known_nodes));
-        }
+        // The change can't be rejected, because no other setting is changing.
         if self.version_raise.begin_mode_change(now, situation) {
             drop(self.setting_change.begin(ClusterSetting::Mode(Mode::Strong), snapshot));
         }
@@ -150,8 +144,8 @@ impl Coordinator {
         term: Term,
         unix: UnixMillis,
     ) -> Result<Snapshot, AskError> {
-        let stage = self.format_switch.record_first(bootstrap, &mut members);
-        VersionRaise::record_first(bootstrap, stage == SwitchStage::Done, &mut members);
+        record_newest_format(&mut members);
+        VersionRaise::record_first(bootstrap, &mut members);
         self.kinds.record_first(&mut members);
         self.lease_change.record_first(bootstrap, &mut members);
 
@@ -166,7 +160,7 @@ impl Coordinator {
             groups: Vec::new(),
             steps: 0,
             // An arbiter's floor for fencing tokens can be ahead of this node's clock.
-            computed_at: unix.max(bootstrap.founded_at),
+            computed_at: unix.max(bootstrap.bootstrapped_at),
             hash: 0,
         };
 
@@ -222,20 +216,16 @@ impl Coordinator {
             }
         }
 
-        let stage = self.format_switch.next_stage(now.moment, snapshot, &snapshot.members, &self.known_nodes);
-        let switches = stage != snapshot.switch_stage();
         let raises = self.next_version(snapshot, &snapshot.members) != snapshot.cluster_version();
-        let lease =
-            self.lease_change.next(now.moment, &self.grantor, snapshot, &snapshot.members, &self.known_nodes);
+        let lease = self.lease_change.next(now.moment, &self.grantor, &snapshot.members);
         let changes_lease = lease != self.grantor.setting() || Setting::recorded_in(snapshot).is_none();
 
         // A primary that released a partition for an abandoned draft serves it again under a new epoch.
         if released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
             && !self.kinds.are_missing_in(snapshot)
-            && !switches
+            && snapshot.records_newest_format()
             && !raises
             && !changes_lease
-            && self.next_requirements.is_none()
         {
             return Vec::new();
         }
@@ -260,11 +250,7 @@ impl Coordinator {
             let last_request = seen.and_then(|seen| seen.last_lease_request);
             let lease = self.grantor.setting().bound;
             if let Some(silence) = self.leadership.proven_silence(now, member.name(), last_request, lease) {
-                return if self.has_grace(now, snapshot, member, silence) {
-                    Presence::Silent
-                } else {
-                    Presence::Gone
-                };
+                return if self.has_grace(now, member, silence) { Presence::Silent } else { Presence::Gone };
             }
         }
 
@@ -278,7 +264,7 @@ impl Coordinator {
         }
     }
 
-    fn has_grace(&self, now: MonotonicTime, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {
+    fn has_grace(&self, now: MonotonicTime, member: &Member, silence: Silence) -> bool {
         // A boot never returns once the node has a newer boot.
         let Some(seen) = self.known_nodes.get_boot(member.id()) else { return false };
         let stays = member.status == Status::Up && self.departures.get(member.id()).is_none();
@@ -286,8 +272,7 @@ impl Coordinator {
         let silence = silence.after_stall(seen.stalled_at, lease);
         let end = silence.grace_end(seen.closed_at, self.config.silence_grace, lease);
 
-        // On a primary with an older version, writes would wait for the silent replica.
-        stays && now < end && !member.info.is_caller() && snapshot.all_have(Feature::Grace)
+        stays && now < end && !member.info.is_caller()
     }
 
     /// Plans a snapshot for joins, returns, departures, expired members and balance, if any of them needs one.
@@ -301,16 +286,14 @@ impl Coordinator {
         }
         self.setting_change.advance(snapshot, &self.known_nodes);
 
-        let mut joining = joining_nodes(
+        let joining = joining_nodes(
             now.moment,
             snapshot,
             &self.me.id,
             &self.known_nodes,
             &self.departures,
-            &self.kinds,
             self.patience(),
         );
-        joining.retain(|info| self.lease_change.admits(now.moment, info));
         let ids: Vec<NodeBoot> = joining.iter().map(|info| info.id.clone()).collect();
         let closes_at = self.window.observe(now.moment, ids, &self.config.window);
 
@@ -520,16 +503,11 @@ impl Coordinator {
             return Vec::new();
         }
 
-        let stage = self.format_switch.next_stage(now.moment, snapshot, &next.members, &self.known_nodes);
-        stage.record_in(&mut next.members);
+        snapshot.pass_on_records(&mut next.members);
         self.next_version(snapshot, &next.members).record_in(&mut next.members);
-        let lease =
-            self.lease_change.next(now.moment, &self.grantor, snapshot, &next.members, &self.known_nodes);
+        let lease = self.lease_change.next(now.moment, &self.grantor, &next.members);
         lease.record_in(&mut next.members);
         AcceptedLosses::recorded_in(snapshot).record_in(&mut next.members);
-        let requirements =
-            self.next_requirements.take().unwrap_or_else(|| Requirement::recorded_in(snapshot));
-        Requirement::record_in(&requirements, &mut next.members);
 
         let Some(outline) = self.proposals.begin(now.moment, &mut self.grantor, snapshot, next.sealed())
         else {

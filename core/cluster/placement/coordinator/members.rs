@@ -10,16 +10,12 @@ use std::time::Duration;
 
 use self::departure_tracker::DepartureTracker;
 use self::known_nodes::{Departure, KnownNode, KnownNodes};
-use super::changes::kinds::KindRecords;
 use super::config::Config;
 use crate::cluster::configuration::Key;
-use crate::cluster::deploys::requirements::Requirements;
-use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::membership::silent_members::Presence;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::placement::weights::{self, Weights};
-use crate::compat::format_switch::reads_format;
 use crate::ids::{NodeBoot, NodeName};
 use crate::sorting::SharedSort;
 use crate::time::MonotonicTime;
@@ -66,7 +62,6 @@ pub(super) fn joining_nodes(
     me: &NodeBoot,
     nodes: &KnownNodes,
     departures: &DepartureTracker,
-    kinds: &KindRecords,
     lease: Duration,
 ) -> Vec<NodeInfo> {
     let should_join = |seen: &&KnownNode| {
@@ -88,12 +83,9 @@ pub(super) fn joining_nodes(
             }
     };
 
+    let oldest_admitted = snapshot.cluster_version().oldest_admitted;
     let joining = nodes.present().filter(should_join).map(|seen| seen.info.clone());
-    joining
-        .filter(|info| reads_format(snapshot.switch_stage(), info) && kinds.admits(snapshot, info))
-        .filter(|info| Requirements::of(snapshot).unmet_by(info).is_none())
-        .filter(|info| !info.is_caller() || snapshot.all_have(Feature::Supervision))
-        .collect()
+    joining.filter(|info| info.release() >= oldest_admitted).collect()
 }
 
 /// Returns the members with the `admitted` nodes, and without those that have expired or left.

@@ -111,8 +111,8 @@ impl Proposals {
             }
             Some(
                 CommandOutcome::NoCommand
-                | CommandOutcome::Founded
-                | CommandOutcome::AlreadyFounded { .. }
+                | CommandOutcome::Bootstrapped
+                | CommandOutcome::AlreadyBootstrapped { .. }
                 | CommandOutcome::InSyncUpdated(_)
                 | CommandOutcome::Configured(_)
                 | CommandOutcome::ConfigurationInherited,

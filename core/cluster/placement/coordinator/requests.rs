@@ -137,24 +137,22 @@ impl Coordinator {
         Ok(self.decide(now))
     }
 
-    /// Changes the lease on request. `None` lets the cluster choose. [`Self::take_lease_outcome`] has the result.
+    /// Changes the lease on request. `None` lets the cluster choose. See [`Self::take_lease_completed`].
     ///
     /// # Errors
     /// The request was rejected. Nothing changed.
     pub fn handle_set_lease(&mut self, now: Now, length: Option<Duration>) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
-        let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
-        self.lease_change.request(length, snapshot, &self.known_nodes)?;
+        self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
+        self.lease_change.request(length)?;
         Ok(self.decide(now))
     }
 
-    /// Returns the result of a requested change of the lease, once.
-    pub fn take_lease_outcome(&mut self) -> Option<Result<(), AskError>> {
+    /// Returns true once, when a requested change of the lease is complete.
+    pub fn take_lease_completed(&mut self) -> bool {
         let is_current = self.leadership.ready_term().is_some() && !self.proposals.awaits_snapshot();
-        if !is_current {
-            return None;
-        }
-        self.lease_change.take_outcome(self.control.snapshot.as_ref()?, &self.known_nodes)
+        let snapshot = self.control.snapshot.as_ref().filter(|_| is_current);
+        snapshot.is_some_and(|snapshot| self.lease_change.take_completed(snapshot, &self.known_nodes))
     }
 
     /// Returns whether a setting is being changed, or members have not yet applied the snapshot that changed it.
@@ -197,30 +195,23 @@ impl Coordinator {
         self.losses.take_outcomes()
     }
 
-    /// Switches the cluster to the newest format and raises its version on request, as far as that is still necessary.
-    /// [`Self::upgrade_outcome`] has the result.
+    /// Raises the cluster's version on request, if that is still necessary. See [`Self::has_upgrade_ended`].
     ///
     /// # Errors
-    /// A member, or a node that is about to become one, is too old for the next of these steps. Nothing changed.
+    /// A node that is about to become a member is too old. Nothing changed.
     pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
-        self.format_switch.request(snapshot, &self.known_nodes)?;
 
-        // Members of 0.1.14 take part in the switch of formats. The requester sees that the version has stayed.
+        // A node of 0.1.14 sends this request to switch the format, which needs nothing further.
         if snapshot.oldest_release() >= Release::CURRENT {
-            self.version_raise
-                .request(snapshot, &self.known_nodes)
-                .inspect_err(|_| self.format_switch.forget_request())?;
+            self.version_raise.request(snapshot, &self.known_nodes)?;
         }
         Ok(self.decide(now))
     }
 
-    /// Result of a requested upgrade: either it is complete, or a node with an older version joined first. `None` while the
-    /// upgrade is in progress.
-    pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
-        let snapshot = self.control.snapshot.as_deref()?;
-        let switched = self.format_switch.outcome(snapshot, &self.known_nodes)?;
-        (switched.is_err() || VersionRaise::has_ended(snapshot)).then_some(switched)
+    /// Returns whether a requested raise is complete, or a node with an older version has joined first.
+    pub fn has_upgrade_ended(&self) -> bool {
+        self.control.snapshot.as_deref().is_some_and(VersionRaise::has_ended)
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::configuration::{ExpectedVersion, Json, Key, Write};
 use crate::cluster::consensus::control::Command;
-use crate::cluster::deploys::format::SwitchStage;
+use crate::cluster::membership::member::record_newest_format;
 use crate::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::placement::snapshot::{GroupSpec, Mode};
 use crate::ids::{Boot, ClusterName, GroupId, NodeBoot, StoreId};
@@ -144,13 +144,10 @@ fn what_is_kept_depends_on_how_many_replicas_a_write_needed() {
 
 #[test]
 fn a_recovery_keeps_the_format_whichever_member_survives() {
-    for stage in [SwitchStage::Open, SwitchStage::Closed, SwitchStage::Done] {
-        let mut previous = snapshot_with(&[&["a", "b", "c"]]);
-        stage.record_in(&mut previous.members);
-        let next =
-            ControlState::default().recovered(&previous, &node("c"), &[], Term(LEAP), 7, UnixMillis(8));
-        assert_eq!(next.snapshot.unwrap().switch_stage(), stage);
-    }
+    let mut previous = snapshot_with(&[&["a", "b", "c"]]);
+    record_newest_format(&mut previous.members);
+    let next = ControlState::default().recovered(&previous, &node("c"), &[], Term(LEAP), 7, UnixMillis(8));
+    assert!(next.snapshot.unwrap().records_newest_format());
 }
 
 #[test]

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Level, NODE_FULL, Resource, ResourceReport};
-use crate::cluster::feature::Feature;
 use crate::cluster::health::Reason;
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};
 use crate::cluster::replication::replica_set::Record;
@@ -84,7 +83,7 @@ struct ShortNode {
     index: u32,
     slack: u64,
     /// Set if it is full.
-    refusal: Option<Arc<str>>,
+    rejection: Option<Arc<str>>,
 }
 
 /// Where a partition finds its write quorum.
@@ -102,18 +101,16 @@ impl Shortages<'_> {
     pub fn remedies(&self, own_len: impl Fn(PartitionId) -> u64) -> Remedies {
         let short = self.short_nodes();
         let mut remedies = Remedies::default();
-        // An older leader would leave the primaries on a full node.
-        if self.snapshot.all_have(Feature::Repairs) {
-            let full = short.iter().filter(|(_, it)| it.refusal.is_some());
-            remedies.avoided = full.map(|(node, _)| (*node).clone()).collect();
-        }
+
+        let full = short.iter().filter(|(_, it)| it.rejection.is_some());
+        remedies.avoided = full.map(|(node, _)| (*node).clone()).collect();
 
         let mut least_slack = u64::MAX;
         let mut refusing = BTreeSet::new();
         for (partition, assignment) in self.snapshot.partitions().filter(|(it, _)| it.group == GroupId::Users)
         {
             let record = self.records.get(&partition);
-            for (&node, ShortNode { index, slack, refusal: rejection }) in &short {
+            for (&node, ShortNode { index, slack, rejection }) in &short {
                 // A replica that moves away receives writes for as long as it counts.
                 let is_counted = record.is_some_and(|record| record.life_on(node).is_some());
                 let is_active = is_counted || assignment.copies.first() == Some(index);
@@ -169,11 +166,14 @@ impl Shortages<'_> {
         let mut all = BTreeMap::new();
         for (node, report) in self.reports {
             let Some(index) = self.snapshot.member_index(node.as_str()) else { continue };
-            let short =
-                all.entry(node).or_insert(ShortNode { index: index as u32, slack: u64::MAX, refusal: None });
+            let short = all.entry(node).or_insert(ShortNode {
+                index: index as u32,
+                slack: u64::MAX,
+                rejection: None,
+            });
             short.slack = short.slack.min(report.slack);
             if report.level == Level::Full {
-                short.refusal = Some(rejection_text(node, report.resource).into());
+                short.rejection = Some(rejection_text(node, report.resource).into());
             }
         }
         all

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
 use crate::cluster::consensus::lease;
-use crate::cluster::feature::Feature;
+use crate::cluster::membership::member::Announcement;
 use crate::cluster::membership::sides::SplitPolicy;
 use crate::ids::{Boot, ClusterName};
 
@@ -10,13 +10,9 @@ fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
 }
 
-/// Nodes whose name begins with `old` have no relays. The node `z` belongs to another cluster.
+///  The node `z` belongs to another cluster.
 fn greeting(node: &NodeName) -> Greeting {
-    let services = if node.as_str().starts_with("old") {
-        Vec::new()
-    } else {
-        Feature::ALL.map(Feature::service).to_vec()
-    };
+    let services = Announcement::default().into_services();
     let id = NodeBoot::new(node.clone(), Boot(1));
     let address = format!("{node}:1");
     Greeting {
@@ -28,7 +24,7 @@ fn greeting(node: &NodeName) -> Greeting {
         modes: Vec::new(),
         lease: lease::Config::default(),
         consistency: SplitPolicy::default(),
-        requirements: None,
+        admission: None,
     }
 }
 
@@ -86,9 +82,7 @@ impl World {
     fn pass(&mut self, millis: u64) -> Vec<String> {
         for _ in 0..millis / 50 {
             self.now += Duration::from_millis(50);
-            for node in
-                self.nodes.keys().filter(|it| !it.as_str().starts_with("old")).cloned().collect::<Vec<_>>()
-            {
+            for node in self.nodes.keys().cloned().collect::<Vec<_>>() {
                 let actions = self.nodes.get_mut(&node).unwrap().handle_tick(self.now);
                 self.run(&node, actions);
             }
@@ -144,8 +138,6 @@ fn a_relayed_session_is_no_way_to_a_further_node() {
 }
 
 #[test]
-fn older_versions_and_other_clusters_get_no_relayed_session() {
-    for links in [[("a", "old"), ("b", "old")], [("a", "r"), ("old", "r")], [("a", "r"), ("z", "r")]] {
-        assert!(World::new(&links).pass(20_000).is_empty(), "{links:?}");
-    }
+fn other_clusters_get_no_relayed_session() {
+    assert!(World::new(&[("a", "r"), ("z", "r")]).pass(20_000).is_empty());
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Carrier, Form, Kept, Keys, Places, Rewrite, Value, find_unknown, mix, parse};
+use super::{Carrier, Form, Kept, Keys, Locations, Rewrite, Value, find_unknown, mix, parse};
 use crate::encoding::tree::hash_text;
 
 /// The data in one change that the program doesn't know.
@@ -25,7 +25,7 @@ impl UnknownParts {
     /// Returns whether each part has a place in the state to which the change has led.
     pub fn are_in(&self, state: &[u8]) -> bool {
         let Ok(state) = parse(state) else { return false };
-        let mut places = Places::default();
+        let mut places = Locations::default();
         places.add(&state, 0, false);
         places.place(&self.0, &Keys::default(), false, &mut Carrier::default());
         notes_in(&self.0).is_subset(&notes_in(&state))

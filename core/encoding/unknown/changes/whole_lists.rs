@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{PlaceKey, Places, Replacement};
+use super::{LocationKey, Locations, Replacement};
 use crate::SortedMap;
 use crate::encoding::Error;
 use crate::encoding::read::parse;
@@ -32,11 +32,11 @@ struct Candidate {
     paths: Vec<u64>,
 }
 
-impl Places {
+impl Locations {
     /// Adds a list that lies in no other one.
     pub(super) fn add_list(&mut self, list: &Arc<Value>, path: u64) {
         let signature = mix(2, list.name_hash());
-        self.values.entry(PlaceKey { path, signature }).or_default().push(Arc::clone(list));
+        self.values.entry(LocationKey { path, signature }).or_default().push(Arc::clone(list));
         self.lists.signatures.insert(signature);
         self.lists.with_unknown.extend(list.holds_kept().then_some(path));
     }
@@ -61,7 +61,7 @@ impl Places {
 
             if let Some(target) = self.lists.targets.get(&position) {
                 let mut places =
-                    paths.iter().filter_map(|&path| target.map(|signature| PlaceKey { path, signature }));
+                    paths.iter().filter_map(|&path| target.map(|signature| LocationKey { path, signature }));
                 replaced.extend(places.find(|place| self.values.contains_key(place)).map(|it| (it, list)));
                 continue;
             }
@@ -95,9 +95,9 @@ impl Places {
         Ok(replaced)
     }
 
-    fn find_list(&self, list: &Value, paths: &[u64]) -> Option<PlaceKey> {
+    fn find_list(&self, list: &Value, paths: &[u64]) -> Option<LocationKey> {
         let mut places = paths.iter().flat_map(|&path| {
-            self.lists.signatures.iter().map(move |&signature| PlaceKey { path, signature })
+            self.lists.signatures.iter().map(move |&signature| LocationKey { path, signature })
         });
         places.find(|place| {
             self.values.get(place).is_some_and(|found| found.iter().any(|it| it.unordered == list.unordered))

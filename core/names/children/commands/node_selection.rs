@@ -92,7 +92,7 @@ impl StartCommands {
         };
 
         let assigned = |node| Change::Assigned { name: name.clone(), claim_number, node };
-        let refused = |cause: String| {
+        let rejected = |cause: String| {
             let reason = Reason::StartFailed(cause);
             Change::Released { name: name.clone(), claim_number, reason }
         };
@@ -101,7 +101,7 @@ impl StartCommands {
         match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(node) => Ok(assigned(node)),
             // The caller still waits for the first start. It receives the error, and the name becomes free.
-            Selection::PlacementFailed(fault) if is_first => Ok(refused(fault.to_string())),
+            Selection::PlacementFailed(fault) if is_first => Ok(rejected(fault.to_string())),
             Selection::PlacementFailed(fault) => {
                 let selection = self.pick_node(directory, name, child, &PlacementStrategy::Uniform);
                 let Selection::Node(node) = selection else { return Err(MonotonicTime::MAX) };
@@ -113,7 +113,7 @@ impl StartCommands {
                 Err(MonotonicTime::MAX)
             }
             Selection::NoNode(cause) if is_first && now >= task.since + self.config.choose_within => {
-                Ok(refused(format!("no node was selected: {cause}")))
+                Ok(rejected(format!("no node was selected: {cause}")))
             }
             Selection::NoNode(_) if is_first => Err(task.since + self.config.choose_within),
             // A user's placement may depend on more than the members, so it is asked again after a while.

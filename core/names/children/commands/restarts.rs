@@ -33,7 +33,7 @@ const REPORT_FROM_FAILURES: u32 = 3;
 
 /// Reason why a child does not run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChildTrouble {
+pub struct ChildProblem {
     /// Specification of the child.
     pub spec: Arc<Specification>,
     /// Class of the reason.
@@ -48,7 +48,7 @@ impl StartCommands {
     /// An operator requests the immediate start of a child that is in its backoff or has failed permanently.
     pub fn handle_restart(&mut self, now: MonotonicTime, directory: &Directory, name: &Name) -> Vec<Action> {
         let Some(claim) = directory.get(name) else {
-            let record = self.given_up.get(name).filter(|record| record.is_complete);
+            let record = self.permanently_failed.get(name).filter(|record| record.is_complete);
             let change = record.and_then(|it| directory.validate_start(name, &it.spec, &it.value).ok()?);
             return change.map(Action::Commit).into_iter().collect();
         };
@@ -61,47 +61,51 @@ impl StartCommands {
         self.handle_tick(now, directory)
     }
 
-    /// Returns the children for which [`Self::trouble_of`] may have changed since the last call.
-    pub fn take_changed_troubles(&mut self) -> Vec<Name> {
-        std::mem::take(&mut self.changed_troubles).into_iter().collect()
+    /// Returns the children for which [`Self::problem_of`] may have changed since the last call.
+    pub fn take_changed_problems(&mut self) -> Vec<Name> {
+        std::mem::take(&mut self.changed_problems).into_iter().collect()
     }
 
     /// Returns why a child does not run, unless it is only starting or moving.
-    pub fn trouble_of(&self, directory: &Directory, name: &Name) -> Option<ChildTrouble> {
+    pub fn problem_of(&self, directory: &Directory, name: &Name) -> Option<ChildProblem> {
         let Some(claim) = directory.get(name) else {
-            let PermanentlyFailed { spec, why: reason, is_complete, .. } = self.given_up.get(name)?;
+            let PermanentlyFailed { spec, why: reason, is_complete, .. } =
+                self.permanently_failed.get(name)?;
             let detail = format!("{reason}; start it again{}", way_to_dismiss(name));
             let spec = Arc::clone(spec);
-            return Some(ChildTrouble { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
+            return Some(ChildProblem { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
         };
 
         let child = claim.child()?;
         let spec = Arc::clone(&child.spec);
         let is_unplaced = self.tasks.get(name)?.is_unplaced;
         if is_unplaced && let Some(detail) = missing_labels(&self.members, &spec) {
-            // An older node drops a whole report if it doesn't know one of the problems in it.
-            let has_older = self.members.iter().any(|member| member.traits.is_older);
-            let trouble = if has_older { Trouble::LacksKind } else { Trouble::WaitsForNode };
+            let problem = Trouble::WaitsForNode;
             let detail = match shards::parse(name) {
                 Some((set, _)) => format!("{detail}; `tumen shards pause {set}` ends the wait"),
                 None => format!("{detail}; start such a node{}", way_to_dismiss(name)),
             };
-            return Some(ChildTrouble { spec, trouble, detail, can_restart: false });
+            return Some(ChildProblem { spec, trouble: problem, detail, can_restart: false });
         }
         if is_unplaced && !self.is_first_start(name, child) {
             let detail = self.reason_unplaced(directory, name, child)?;
-            return Some(ChildTrouble { spec, trouble: Trouble::LacksKind, detail, can_restart: false });
+            return Some(ChildProblem { spec, trouble: Trouble::LacksKind, detail, can_restart: false });
         }
 
         let history = self.histories.get(name)?;
         let Failure { node, is_start, why: reason, .. } = history.failure()?;
         let pauses_long = self.policy_of(child).pause(history.consecutive(), 0) > Duration::from_secs(1);
-        let trouble = match is_start {
+        let problem = match is_start {
             true => Trouble::FailsToStart,
             false if pauses_long || history.consecutive() >= REPORT_FROM_FAILURES => Trouble::KeepsFailing,
             false => return None,
         };
-        Some(ChildTrouble { spec, trouble, detail: format!("on {}, {reason}", node.node), can_restart: true })
+        Some(ChildProblem {
+            spec,
+            trouble: problem,
+            detail: format!("on {}, {reason}", node.node),
+            can_restart: true,
+        })
     }
 
     /// True while the child has never run, and the caller of its start waits for the result.
@@ -185,7 +189,7 @@ impl StartCommands {
     ) -> Option<Change> {
         let Change::Released { name, reason: Reason::GivenUp(reason), .. } = release else { return None };
         let claim = directory.get(name)?;
-        self.given_up.record(&PermanentlyFailed {
+        self.permanently_failed.record(&PermanentlyFailed {
             name: name.clone(),
             spec: Arc::clone(&claim.child()?.spec),
             value: claim.value.clone(),

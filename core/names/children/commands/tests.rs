@@ -82,7 +82,6 @@ impl TestPrimary {
             weight: 100,
             kinds: vec![Kind::new("child").unwrap()],
             traits: Default::default(),
-            moves_children: false,
             unbalanced_kinds: Vec::new(),
             serves: number <= available,
             accepts_children: number <= available.min(accepting),
@@ -135,7 +134,7 @@ impl TestPrimary {
     }
 
     /// Reason for the rejection, after which the name must be free.
-    fn refusal(&self) -> String {
+    fn rejection(&self) -> String {
         assert_eq!(self.claim(), None, "nothing is tracked");
         match self.events.last() {
             Some(crate::names::registry::directory::DirectoryEvent::Unregistered {
@@ -159,7 +158,7 @@ fn without_a_suitable_node_every_strategy_rejects_a_first_start() {
         primary.tick(at(900));
         assert!(primary.claim().is_some(), "{placing}: a plan may be on its way here");
         primary.tick(at(1_000));
-        let reason = primary.refusal();
+        let reason = primary.rejection();
         assert!(reason.starts_with("no node was selected: "), "{placing}: {reason}");
     }
 }
@@ -176,7 +175,7 @@ fn with_quorum_only_the_half_with_a_majority_places_children() {
         } else {
             assert!(
                 primary
-                    .refusal()
+                    .rejection()
                     .ends_with("uniform_quorum selected none of 2 candidates, with 2 of 5 members present")
             );
         }
@@ -206,7 +205,7 @@ fn a_users_own_placement_chooses_and_a_fault_of_it_rejects_the_start_at_once() {
         let mut primary = TestPrimary::new(&[("last", 2), ("far", 3), ("wild", 99)]);
         primary.members(at(0), 3, 3, 3);
         primary.start(at(0), placing);
-        assert!(primary.refusal().contains(expected), "{}", primary.refusal());
+        assert!(primary.rejection().contains(expected), "{}", primary.rejection());
     }
 }
 

@@ -25,7 +25,8 @@ pub enum Cause {
     /// It continues under its new name.
     Inherited,
     /// It has failed, and is not restarted.
-    GivenUp,
+    #[serde(rename = "GivenUp")]
+    PermanentlyFailed,
     /// Its first start has failed.
     StartFailed,
     /// Its set was paused or shrunk, or waits for an upgrade.
@@ -43,7 +44,7 @@ impl Cause {
     pub const fn keeps(self) -> bool {
         match self {
             Self::Terminated | Self::Finished | Self::Escalated | Self::Replaced | Self::Inherited => false,
-            Self::GivenUp
+            Self::PermanentlyFailed
             | Self::StartFailed
             | Self::ShardRemoved
             | Self::Renamed
@@ -65,7 +66,7 @@ impl Cause {
             Self::Escalated => "escalated",
             Self::Replaced => "replaced",
             Self::Inherited => "inherited",
-            Self::GivenUp => "given_up",
+            Self::PermanentlyFailed => "given_up",
             Self::StartFailed => "start_failed",
             Self::ShardRemoved => "shard_removed",
             Self::Renamed => "renamed",

@@ -63,7 +63,7 @@ pub enum Turn {
     /// It is too late for its first attempt.
     Skipped,
     /// None of its attempts has succeeded, and it gets no further one.
-    GivenUp,
+    Abandoned,
 }
 
 impl ScheduleProgress {
@@ -113,8 +113,8 @@ impl ScheduleProgress {
             self.results.omit(due_ms, RunOutcome::Skipped, None);
             Turn::Skipped
         } else {
-            self.results.give_up(due_ms, self.attempts, now);
-            Turn::GivenUp
+            self.results.abandon(due_ms, self.attempts, now);
+            Turn::Abandoned
         };
         self.handle_ended(times, due_ms);
         turn
@@ -127,8 +127,8 @@ impl ScheduleProgress {
         if self.attempts > 0 {
             return self.count_attempt(now);
         }
-        let given_up = self.results.failures.as_ref().and_then(|failures| failures.given_up);
-        let (due_ms, attempts) = given_up.unwrap_or((now, 0));
+        let abandoned = self.results.failures.as_ref().and_then(|failures| failures.abandoned);
+        let (due_ms, attempts) = abandoned.unwrap_or((now, 0));
         Turn::Begun { due_ms, attempt: attempts.saturating_add(1) }
     }
 
@@ -164,7 +164,7 @@ impl ScheduleProgress {
             && due_ms != self.next_ms
             && run.outcome != RunOutcome::Succeeded
         {
-            self.results.give_up(due_ms, run.attempts, result.end_ms);
+            self.results.abandon(due_ms, run.attempts, result.end_ms);
         }
     }
 

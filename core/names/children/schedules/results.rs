@@ -41,7 +41,8 @@ pub struct ScheduleFailures {
     /// The node on which the attempts failed, unless they failed on several nodes.
     pub node: Option<String>,
     /// The due time and the number of attempts of the last run that was abandoned. An operator can retry that run.
-    pub given_up: Option<(u64, u32)>,
+    #[serde(rename = "given_up")]
+    pub abandoned: Option<(u64, u32)>,
 }
 
 /// The results that only jobs store, because a cluster can have very many other schedules.
@@ -103,12 +104,12 @@ impl ScheduleResults {
     }
 
     /// Records that a run which had begun gets no further attempt.
-    pub(super) fn give_up(&mut self, due_ms: u64, attempts: u32, now: u64) {
+    pub(super) fn abandon(&mut self, due_ms: u64, attempts: u32, now: u64) {
         if self.failures.is_none() {
             self.add_failure(now, "the run was interrupted, and may not be retried".to_owned(), None);
         }
         if let Some(failures) = &mut self.failures {
-            failures.given_up = Some((due_ms, attempts));
+            failures.abandoned = Some((due_ms, attempts));
         }
 
         let Some(job) = &mut self.job else { return };
@@ -146,7 +147,7 @@ impl ScheduleResults {
 impl ScheduleFailures {
     /// Returns whether the schedule counts as failing.
     pub fn are_lasting(&self) -> bool {
-        self.given_up.is_some()
+        self.abandoned.is_some()
             || u128::from(self.last_ms.saturating_sub(self.first_ms)) >= LASTING.as_millis()
     }
 

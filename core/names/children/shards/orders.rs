@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::stored::{guard_removal, is_guard, parked};
 use super::{
     COUNT_MAX, Mapping, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes,
 };
-use crate::compat::shard_sets::{guard_removal, is_guard, parked};
 use crate::names::children::ending::{self, Cause};
 use crate::names::children::permanently_failed;
 use crate::names::children::specification::is_same_child;
@@ -42,7 +42,7 @@ pub enum SetCommand {
     Purge,
     /// Deletes a set that has no shards, with all its records.
     Remove,
-    /// As a [`Self::Declare`] that is not agreed, with a mapping. Needs `Feature::ShardMappings`.
+    /// As a [`Self::Declare`] that is not agreed, with a mapping.
     Create {
         /// Specification of each shard.
         spec: Arc<Specification>,
@@ -64,16 +64,11 @@ pub enum Step {
     Replace(Name, Arc<Specification>),
 }
 
-/// Returns the changes that a command causes. `awaits_upgrade` becomes that field of the record.
+/// Returns the changes that a command causes.
 ///
 /// # Errors
 /// There is no such set, its name is taken, or the directory is full.
-pub fn validate_order(
-    directory: &Directory,
-    set: &Name,
-    order: &SetCommand,
-    awaits_upgrade: bool,
-) -> Result<Vec<Change>, Refused> {
+pub fn validate_order(directory: &Directory, set: &Name, order: &SetCommand) -> Result<Vec<Change>, Refused> {
     let mut record = match (Record::read(directory, set), order) {
         (Some(record), _) => record,
         (None, SetCommand::Declare { spec, count, .. }) => {
@@ -84,7 +79,7 @@ pub fn validate_order(
         }
         (None, _) => return Err(Refused::NotFound(set.clone())),
     };
-    record.awaits_upgrade = awaits_upgrade;
+    record.awaits_upgrade = false;
 
     match order {
         SetCommand::Declare { spec, count, is_agreed: true } => {
@@ -178,7 +173,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     for (index, name, claim) in &shards {
         let Some(child) = claim.child() else { continue };
         if next.awaits_upgrade && directory.tree_record(name).is_some() {
-            // The older member would delete the state of children without an owner. So the shard keeps its name, but can't run.
+            // An earlier version has stored this wait. The shard keeps its name and its children's state, but can't run.
             if let Some(parked) = parked(&child.spec)
                 && has_capacity(child.handover_state.len())
             {

@@ -298,16 +298,8 @@ impl Forest {
             && self.notes.ended().is_empty()
     }
 
-    /// Returns the commands that the primary of the directories `led` is to send. While `has_older_members`, some
-    /// primaries may accept no commands, so siblings restart alone and failures are not escalated yet.
-    ///
-    /// Unless `all_keep_state`, a parent may have been terminated without a note.
-    pub fn plan(
-        &self,
-        led: &BTreeSet<PartitionId>,
-        has_older_members: bool,
-        all_keep_state: bool,
-    ) -> Vec<Plan> {
+    /// Returns the commands that the primary of the directories `led` is to send.
+    pub fn plan(&self, led: &BTreeSet<PartitionId>) -> Vec<Plan> {
         let is_led = |name: &&Name| led.contains(&directory_of(name));
         let strays = self.strays.iter().filter(is_led).take(ORDERS_MAX);
         let orders = strays.map(|name| self.entries[name].order(Action::Stop(Cause::Suspended))).collect();
@@ -315,9 +307,9 @@ impl Forest {
 
         for id in &self.unsettled {
             plans.push(match self.owner(id) {
-                Some(owner) => self.plan_restarts(owner, &self.families[id], led, has_older_members),
+                Some(owner) => self.plan_restarts(owner, &self.families[id], led),
                 None if id.id.is_some() && self.is_clearing(&id.owner) => continue,
-                None => self.plan_without_owner(id, led, all_keep_state),
+                None => self.plan_without_owner(id, led),
             });
         }
         plans.extend(self.notes.ended().values().map(|owner| self.plan_after_end(owner, led)));
@@ -326,11 +318,7 @@ impl Forest {
             plans.push(Plan { missing_owner: Some(name.clone()), orders, ..Plan::default() });
         }
 
-        // An older primary would delete what this escalation is to keep, so it waits.
-        plans.retain(|plan| match plan.orders.first() {
-            Some(order) => all_keep_state || !matches!(order.action, Action::FailKeepingState(_)),
-            None => false,
-        });
+        plans.retain(|plan| !plan.orders.is_empty());
         plans
     }
 
@@ -353,15 +341,11 @@ impl Forest {
         Plan { reads: [directory_of(name)].into(), orders: own.take(ORDERS_MAX).collect(), ..Plan::default() }
     }
 
-    fn plan_without_owner(&self, id: &FamilyId, led: &BTreeSet<PartitionId>, all_keep_state: bool) -> Plan {
+    fn plan_without_owner(&self, id: &FamilyId, led: &BTreeSet<PartitionId>) -> Plan {
         let is_restored = id.id.is_none();
         let action = match self.get(&id.owner) {
             Some(adopter) if is_restored => Action::Bind(Some(adopter.record.id)),
-            _ if all_keep_state || is_restored || self.is_suspended(&id.owner) => {
-                Action::Stop(Cause::Suspended)
-            }
-            Some(owner) if id.id == Some(owner.record.id.wrapping_sub(1)) => Action::Stop(Cause::Escalated),
-            _ => Action::End,
+            _ => Action::Stop(Cause::Suspended),
         };
         let members =
             self.members_in(&self.families[id], led).filter(|entry| entry.stage != ClaimStage::Ending);
@@ -373,18 +357,12 @@ impl Forest {
         }
     }
 
-    fn plan_restarts(
-        &self,
-        owner: &ForestEntry,
-        family: &Family,
-        led: &BTreeSet<PartitionId>,
-        has_older_members: bool,
-    ) -> Plan {
+    fn plan_restarts(&self, owner: &ForestEntry, family: &Family, led: &BTreeSet<PartitionId>) -> Plan {
         let reads: BTreeSet<PartitionId> = family.members.keys().copied().collect();
         let unsettled = || family.unsettled.iter().map(|name| &self.entries[name]);
         let own = || unsettled().filter(|entry| led.contains(&directory_of(&entry.record.name)));
         let escalated = own().find_map(|entry| match &entry.record.phase {
-            Phase::Escalated(reason) if owner.stage == ClaimStage::Running && !has_older_members => {
+            Phase::Escalated(reason) if owner.stage == ClaimStage::Running => {
                 let keeps =
                     self.notes.suspended(&entry.record.name).is_some_and(|it| it.note.outlasts_escalation);
                 Some(if keeps {
@@ -398,7 +376,7 @@ impl Forest {
 
         let orders = if let Some(failure) = escalated {
             vec![owner.order(failure)]
-        } else if !has_older_members && unsettled().any(|entry| entry.record.phase == Phase::Failed) {
+        } else if unsettled().any(|entry| entry.record.phase == Phase::Failed) {
             let takes_part = |entry: &&ForestEntry| entry.exists() && entry.record.rules().all_for_one;
             let has_ended =
                 |entry: &ForestEntry| entry.stage == ClaimStage::Waiting && entry.record.phase.delays_start();

@@ -35,9 +35,9 @@ fn a_key_is_unique_and_a_second_claim_returns_the_holder() {
     let first = holder(1, 1);
     let second = holder(2, 1);
     assert_eq!(claim(&mut directory, "a", &first).unwrap().len(), 1);
-    let refused = claim(&mut directory, "a", &second).unwrap_err();
+    let rejected = claim(&mut directory, "a", &second).unwrap_err();
     let number = FencingToken(1);
-    assert_eq!(refused, Refused::AlreadyRegistered { name: name("a"), holder: Some(first.clone()), number });
+    assert_eq!(rejected, Refused::AlreadyRegistered { name: name("a"), holder: Some(first.clone()), number });
     // The holder may repeat its claim.
     assert_eq!(claim(&mut directory, "a", &first).unwrap(), []);
     assert_eq!(directory.len(), 1);
@@ -48,8 +48,8 @@ fn a_value_is_updated_by_its_owner_only() {
     let mut directory = Directory::default();
     claim(&mut directory, "a", &holder(1, 1)).unwrap();
     let value = Bytes::from_static(b"new");
-    let refused = directory.validate_update(&name("a"), &holder(1, 2), &value).unwrap_err();
-    assert_eq!(refused, Refused::NotTheHolder { name: name("a"), asker: holder(1, 2) });
+    let rejected = directory.validate_update(&name("a"), &holder(1, 2), &value).unwrap_err();
+    assert_eq!(rejected, Refused::NotTheHolder { name: name("a"), asker: holder(1, 2) });
     let change = directory.validate_update(&name("a"), &holder(1, 1), &value).unwrap();
     directory.apply(&change);
     assert_eq!(directory.get(&name("a")).unwrap().value, value);
@@ -90,8 +90,8 @@ fn a_claim_takes_the_place_of_one_whose_node_is_no_member() {
     let mut directory = Directory::default();
     claim(&mut directory, "a", &holder(1, 1)).unwrap();
     let is_member = |node: &NodeBoot| node.node.as_str() != "n1";
-    let refused = directory.validate_claim(&name("b"), &holder(1, 2), &Bytes::new(), is_member).unwrap_err();
-    assert_eq!(refused, Refused::NoMember(node(1)));
+    let rejected = directory.validate_claim(&name("b"), &holder(1, 2), &Bytes::new(), is_member).unwrap_err();
+    assert_eq!(rejected, Refused::NoMember(node(1)));
     let changes = directory.validate_claim(&name("a"), &holder(2, 1), &Bytes::new(), is_member).unwrap();
     let events: Vec<DirectoryEvent> = changes.iter().flat_map(|change| directory.apply(change)).collect();
     assert_eq!((events.len(), directory.get(&name("a")).unwrap().holder()), (2, Some(&holder(2, 1))));

@@ -101,9 +101,9 @@ impl Directory {
             None if !involves_child => {
                 let name = transferred.name.clone();
                 let claim_number = claim.number;
-                let refused =
+                let rejected =
                     Refused::AlreadyRegistered { name: name.clone(), holder: None, number: claim_number };
-                Err((vec![Change::Released { name, claim_number, reason: Reason::Conflict(None) }], refused))
+                Err((vec![Change::Released { name, claim_number, reason: Reason::Conflict(None) }], rejected))
             }
             Some(Resolution::Here) | None => Err((Vec::new(), already_registered(&transferred.name, claim))),
         }
@@ -244,10 +244,10 @@ mod tests {
             };
             assert_eq!((conflict.here.node, conflict.comes.node), (Some(node(1)), Some(node(2))));
             assert_eq!((conflict.here.since, conflict.comes.since), (UnixMillis(5), UnixMillis(3)));
-            let (none, refused) = directory.resolve_transfer(&comes, Some(Resolution::Here)).unwrap_err();
+            let (none, rejected) = directory.resolve_transfer(&comes, Some(Resolution::Here)).unwrap_err();
             assert!(none.is_empty());
             assert!(
-                matches!(refused, Refused::AlreadyRegistered { holder: Some(by), .. } if by == here.holder)
+                matches!(rejected, Refused::AlreadyRegistered { holder: Some(by), .. } if by == here.holder)
             );
             let changes = directory.resolve_transfer(&comes, Some(Resolution::Comes)).unwrap();
             let events = apply_all(&mut directory, &changes);
@@ -270,8 +270,8 @@ mod tests {
         let here = transferred_claim(holder(1, 1), None, 5);
         let comes = transferred_claim(holder(2, 1), None, 3);
         let mut directory = directory_with(&here);
-        let (changes, refused) = directory.resolve_transfer(&comes, None).unwrap_err();
-        assert!(matches!(refused, Refused::AlreadyRegistered { holder: None, .. }));
+        let (changes, rejected) = directory.resolve_transfer(&comes, None).unwrap_err();
+        assert!(matches!(rejected, Refused::AlreadyRegistered { holder: None, .. }));
         let events = apply_all(&mut directory, &changes);
         assert!(matches!(&events[..], [DirectoryEvent::Unregistered { reason: Reason::Conflict(None), .. }]));
         assert!(directory.is_empty());

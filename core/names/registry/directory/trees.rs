@@ -156,7 +156,7 @@ impl Directory {
                     );
                     Phase::Escalated(cause)
                 } else if record.link.is_some() && self.meta(&permanently_failed::key_of(name)).is_some() {
-                    Phase::GivenUp
+                    Phase::PermanentlyFailed
                 } else {
                     return self.removal(&record);
                 };
@@ -178,7 +178,9 @@ impl Directory {
             Change::MetaRemoved { key, number } => {
                 let meta = self.meta(key).filter(|meta| meta.number == *number)?;
                 let dismissed = PermanentlyFailed::decode(key, &meta.value)?;
-                self.removal(&self.tree_record(&dismissed.name).filter(|it| it.phase == Phase::GivenUp)?)
+                self.removal(
+                    &self.tree_record(&dismissed.name).filter(|it| it.phase == Phase::PermanentlyFailed)?,
+                )
             }
             _ => None,
         }

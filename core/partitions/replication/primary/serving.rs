@@ -154,7 +154,7 @@ impl<E: Payload> Primary<E> {
             keep = keep.min(lag.unwrap_or(0));
         }
 
-        if !self.own.cut_log(position, keep, self.needed_after(position)) {
+        if !self.own.trim_log(position, keep, self.needed_after(position)) {
             return Err(StateSnapshotRejected);
         }
         // The timer finds the replicas whose next entry was trimmed. Passing `true` keeps it from resending entries.

@@ -59,7 +59,7 @@ struct Thread {
     handlers: u64,
     /// The arrivals of the calls that were answered in time.
     answered: Vec<u64>,
-    refused: u64,
+    rejected: u64,
 }
 
 impl Method {
@@ -80,13 +80,13 @@ impl Thread {
             running: None,
             handlers: 0,
             answered: Vec::new(),
-            refused: 0,
+            rejected: 0,
         }
     }
 
     fn call(&mut self) {
-        if self.sheds && self.begun.refuses(at(self.now), Duration::from_millis(DEADLINE)) {
-            self.refused += 1;
+        if self.sheds && self.begun.rejects(at(self.now), Duration::from_millis(DEADLINE)) {
+            self.rejected += 1;
             return;
         }
 
@@ -204,9 +204,9 @@ fn rejections_end_with_the_peak() {
         thread.offer(300, 10 * DEADLINE);
         thread.offer(50, DEADLINE);
 
-        thread.refused = 0;
+        thread.rejected = 0;
         thread.offer(50, 5 * DEADLINE);
-        assert_eq!(thread.refused, 0, "{method:?}");
+        assert_eq!(thread.rejected, 0, "{method:?}");
 
         thread.offer(0, DEADLINE);
         assert_eq!(thread.begun.longest_wait(at(thread.now)), Duration::ZERO, "{method:?}");
@@ -218,7 +218,7 @@ fn callers_with_a_fifth_of_their_time_to_spare_are_not_rejected() {
     for method in all_methods() {
         let mut thread = Thread::new(method, true);
         thread.keep_busy(DEADLINE * 4 / 5 / method.cost(), RUN_FOR);
-        assert_eq!(thread.refused, 0, "{method:?}");
+        assert_eq!(thread.rejected, 0, "{method:?}");
     }
 }
 
@@ -228,12 +228,12 @@ fn after_a_burst_callers_with_time_to_spare_are_served_again() {
     let mut thread = Thread::new(EVEN[0], true);
     thread.keep_busy(callers, 5 * DEADLINE);
     thread.keep_busy(2 * callers, DEADLINE);
-    assert!(thread.refused > 0);
+    assert!(thread.rejected > 0);
 
     thread.keep_busy(callers, 2 * DEADLINE);
-    thread.refused = 0;
+    thread.rejected = 0;
     thread.keep_busy(callers, 10 * DEADLINE);
-    assert_eq!(thread.refused, 0);
+    assert_eq!(thread.rejected, 0);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn one_pause_of_the_process_rejects_no_call() {
 
         thread.now += 5 * DEADLINE;
         thread.keep_busy(callers, 5 * DEADLINE);
-        assert_eq!(thread.refused, 0, "{method:?}");
+        assert_eq!(thread.rejected, 0, "{method:?}");
     }
 }
 
@@ -255,9 +255,9 @@ fn a_hasty_caller_costs_the_others_no_call() {
     let mut thread = Thread::new(EVEN[0], true);
     thread.keep_busy(callers, 5 * DEADLINE);
 
-    assert!(thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE / 2)));
+    assert!(thread.begun.rejects(at(thread.now), Duration::from_millis(DEADLINE / 2)));
     thread.keep_busy(callers, 5 * DEADLINE);
-    assert_eq!(thread.refused, 0);
+    assert_eq!(thread.rejected, 0);
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn long_jobs_of_the_same_method_cost_short_calls_nothing() {
         let mut thread = Thread::new(EVEN[0], true);
         (1..=10).for_each(|job| thread.begin(&[(5, 20); 500][..job * 50], within));
         thread.offer(10, RUN_FOR);
-        assert_eq!(thread.refused, 0, "{within:?}");
+        assert_eq!(thread.rejected, 0, "{within:?}");
     }
 }
 
@@ -274,11 +274,11 @@ fn long_jobs_of_the_same_method_cost_short_calls_nothing() {
 fn the_evidence_ends_when_the_waiting_handlers_are_interrupted() {
     let mut thread = Thread::new(EVEN[3], false);
     thread.offer(1000, 2 * DEADLINE);
-    assert!(thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE)));
+    assert!(thread.begun.rejects(at(thread.now), Duration::from_millis(DEADLINE)));
 
     for handler in thread.waiting.drain(..) {
         thread.begun.end(at(thread.now), &handler.progress);
     }
     thread.now += 2 * DEADLINE;
-    assert!(!thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE)), "the others only await");
+    assert!(!thread.begun.rejects(at(thread.now), Duration::from_millis(DEADLINE)), "the others only await");
 }

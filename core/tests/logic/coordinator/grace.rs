@@ -48,17 +48,6 @@ fn the_grace_begins_after_the_wait_for_a_stalled_control_lane() {
 }
 
 #[test]
-fn there_is_no_grace_beside_an_older_member() {
-    let (mut world, sleeper) = start(World::new(1, 16, 3, Config::default()), 3);
-    world.start_older(4);
-    world.pass(ms(3000));
-
-    world.freeze(&sleeper, ms(10_000));
-    world.pass(ms(2600));
-    assert_eq!(state(&world), (Status::Lost, false));
-}
-
-#[test]
 fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
     for (nodes, replication) in [(3, 1), (3, 3), (4, 3), (5, 2), (5, 3), (7, 3)] {
         for heir in [2, 9] {

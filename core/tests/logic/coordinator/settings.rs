@@ -93,7 +93,7 @@ fn replicas_are_added_and_removed_with_the_replication() {
 }
 
 #[test]
-fn an_invalid_setting_or_one_that_a_member_does_not_know_is_rejected() {
+fn an_invalid_setting_is_rejected() {
     let mut world = replicated_cluster_of(3, 4);
     let before = world.snapshot().clone();
     assert!(matches!(world.set(Strategy("wishful".into())), Err(AskError::Strategy { .. })));
@@ -102,10 +102,6 @@ fn an_invalid_setting_or_one_that_a_member_does_not_know_is_rejected() {
     assert_eq!(world.set(SetMode(Mode::Strong)), Err(AskError::SettingChanging));
     world.pass(ms(3000));
     assert_eq!(world.snapshot().users().spec.strategy, before.users().spec.strategy);
-    world.start_older(4);
-    world.pass(ms(6000));
-    let reason = world.set(SetMode(Mode::Strong)).unwrap_err();
-    assert_eq!(reason, AskError::OlderNodes(vec![name(4)]));
     assert_eq!(world.snapshot().users().spec.mode, Mode::Sync);
 }
 

@@ -10,10 +10,9 @@ use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::configuration::Key;
 use tumen_core::cluster::consensus::control::{BootstrapRecord, Command, ControlState, InSyncUpdate};
 use tumen_core::cluster::consensus::lease::{self, Holder, Release, Reply, Request};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::loopback::Loopback;
+use tumen_core::cluster::membership::member::Announcement;
 use tumen_core::cluster::membership::member::{NodeInfo, Zone};
-use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::{
     Action, Config, Coordinator, LaggingReplicas, Now, UnreadableReplicas,
 };
@@ -120,7 +119,7 @@ impl World {
         let bootstrap = BootstrapRecord {
             id: ClusterId(1),
             name: ClusterName::new("test").unwrap(),
-            founded_at: UnixMillis(0),
+            bootstrapped_at: UnixMillis(0),
             generation: Generation::ZERO,
             groups: vec![(GroupId::Users, spec)],
         };
@@ -168,18 +167,7 @@ impl World {
             .next_back()
     }
 
-    /// Starts a node of this version. Its cluster admits older nodes until [`Self::upgrade`].
     pub(crate) fn start(&mut self, n: usize) -> NodeBoot {
-        let features = Feature::ALL.into_iter().map(Feature::service);
-        self.start_with(n, features.chain([machine().service(), Mark::FoundsOldFormat.service()]).collect())
-    }
-
-    /// Starts a node of version 0.1.0.
-    pub(crate) fn start_older(&mut self, n: usize) -> NodeBoot {
-        self.start_with(n, Vec::new())
-    }
-
-    fn start_with(&mut self, n: usize, services: Vec<String>) -> NodeBoot {
         self.boots += 1;
         let info = NodeInfo {
             id: NodeBoot::new(name(n), Boot(self.boots)),
@@ -187,7 +175,7 @@ impl World {
             http: None,
             zone: n.checked_rem(self.zones).map(|zone| Zone(format!("zone-{zone}").into())),
             weight: self.weight,
-            services,
+            services: Announcement { loopback: Some(machine()), ..Announcement::default() }.into_services(),
             protocol: 1,
         };
         let id = info.id.clone();
@@ -305,9 +293,9 @@ impl World {
                     self.send(&to, Event::LostReleaseRequested(me.clone(), partition, epoch));
                 }
                 Action::Probe { node, .. } => {
-                    let refused =
+                    let rejected =
                         self.refusing.contains(&node.node) || !self.alive().any(|id| id.node == node.node);
-                    self.send(me, Event::Probed(node, refused));
+                    self.send(me, Event::Probed(node, rejected));
                 }
                 Action::WakeAt(at) => {
                     let wait = at.since(self.now);
@@ -455,8 +443,8 @@ impl World {
                 let actions = node.coordinator.handle_tick(now);
                 self.run(to, actions);
             }
-            Event::Probed(id, refused) => {
-                let actions = node.coordinator.handle_probed(now, &id, refused);
+            Event::Probed(id, rejected) => {
+                let actions = node.coordinator.handle_probed(now, &id, rejected);
                 self.run(to, actions);
             }
             Event::SnapshotOutcome(outcome) => {

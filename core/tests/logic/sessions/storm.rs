@@ -151,7 +151,7 @@ impl Storm {
             160..200 => self.new_keyed_job(),
             200..260 => self.retry(),
             260..300 => self.retry_keyed(),
-            300..310 => self.give_up(),
+            300..310 => self.abandon(),
             310..600 => self.deliver(),
             600..830 => {
                 let now = self.now;
@@ -256,7 +256,7 @@ impl Storm {
         }
     }
 
-    fn give_up(&mut self) {
+    fn abandon(&mut self) {
         let client = self.rng.random_range(0..self.clients.len());
         if let Some(ticket) = self.open_tickets[client].first().copied() {
             let actions = self.clients[client].handle_timeout(self.now, RequestTicket(ticket));
@@ -354,7 +354,7 @@ impl Storm {
             Message::Opened { to, nonce, session } => {
                 let actions = match session {
                     Some(session) => self.clients[to].handle_opened(now, nonce, session),
-                    None => self.clients[to].handle_open_refused(nonce, &CallError::Overloaded),
+                    None => self.clients[to].handle_open_rejected(nonce, &CallError::Overloaded),
                 };
                 self.carry_out(to, actions);
             }

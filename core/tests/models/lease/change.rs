@@ -16,8 +16,7 @@ use std::time::Duration;
 use tumen_core::cluster::consensus::lease::{Origin, Setting};
 
 use action::{
-    Action, FAILOVER, LONG, MEDIUM, SHORT, begin, complete, elect, grant, heartbeat, renew, restart,
-    roll_back, wait,
+    Action, FAILOVER, LONG, MEDIUM, SHORT, begin, complete, elect, grant, heartbeat, renew, restart, wait,
 };
 use mutant::Mutant;
 use search::Search;
@@ -133,32 +132,10 @@ fn a_restarted_coordinator_waits_in_full() {
 
 #[test]
 fn a_vote_without_a_report_means_the_full_wait() {
-    let scenario = [roll_back(1), grant(0, 1), elect(2, 1)];
+    let mut election = elect(2, 1);
+    election.insert(2, Action::OmitReport(2));
+    let scenario = [grant(0, 1), wait(300), election];
     catches(Mutant::SkipsMissingReport, AUTOMATIC, &scenario);
-}
-
-#[test]
-fn a_voter_reports_nothing_after_an_older_leader() {
-    let scenario = [older_leader_confirmed(), wait(500), renew(0), elect(1, 2)];
-    catches(Mutant::TrustsOlderLeader, AUTOMATIC, &scenario);
-}
-
-#[test]
-fn a_voter_reports_nothing_after_its_restart() {
-    let scenario = [older_leader_confirmed(), restart(1), wait(500), renew(0), elect(1, 2)];
-    catches(Mutant::TrustsLeaderBeforeRestart, AUTOMATIC, &scenario);
-}
-
-#[test]
-fn the_full_wait_covers_the_lease_of_older_nodes() {
-    let scenario = [older_leader_confirmed(), elect(1, 2), wait(500), renew(0)];
-    catches(Mutant::WaitsInFullForBound, AUTOMATIC, &scenario);
-}
-
-#[test]
-fn a_set_lease_begins_with_the_lease_of_older_nodes_as_its_bound() {
-    let scenario = [older_leader_confirmed(), elect(1, 2), begin(1, SHORT), elect(2, 1), wait(500), renew(0)];
-    catches(Mutant::ForgetsOlderLease, AUTOMATIC, &scenario);
 }
 
 #[test]
@@ -191,11 +168,6 @@ fn random_walks_find_no_overlap() {
 
 const fn set(length: Duration) -> Setting {
     Setting::new(Origin::Set, length)
-}
-
-/// Voter 0 leads with an older version, and only voter 1 has confirmed it.
-fn older_leader_confirmed() -> Vec<Action> {
-    [roll_back(0), elect(0, 1), heartbeat(0, 1)].concat()
 }
 
 /// A failover after the scenario must lead to an overlap with the broken rule, and in no variation without it.

@@ -127,7 +127,7 @@ impl Log {
         rows
     }
 
-    fn letters(&self, collection: CollectionId) -> Vec<(Number, u8)> {
+    fn sent_messages(&self, collection: CollectionId) -> Vec<(Number, u8)> {
         self.rows(collection)
             .iter()
             .map(|row| (MessageLocation::of_key(collection, row.key()).unwrap().1, row.value()[0]))
@@ -142,16 +142,18 @@ impl Log {
     fn received(&self) -> Vec<u8> {
         self.changes()
             .into_iter()
-            .chain(self.letters(MessageLocation::INBOX).into_iter().map(|(_, letter)| letter))
+            .chain(
+                self.sent_messages(MessageLocation::INBOX).into_iter().map(|(_, sent_message)| sent_message),
+            )
             .collect()
     }
 
     /// The messages in a sender's outbox that this mark doesn't cover.
     fn unaccepted(&self, mark: Option<Number>) -> Vec<u8> {
-        self.letters(MessageLocation::OUTBOX)
+        self.sent_messages(MessageLocation::OUTBOX)
             .into_iter()
             .filter(|(number, _)| Some(*number) > mark)
-            .map(|(_, letter)| letter)
+            .map(|(_, sent_message)| sent_message)
             .collect()
     }
 }
@@ -181,16 +183,17 @@ impl World {
         state.left.sends -= 1;
         let counted = Number((log.entries.len() - log.inherited) as u128);
         let number = if self.is(Mutant::CountsAnewInEachEpoch) { counted } else { log.next_number() };
-        let letter = Bytes::from(vec![change]);
-        let rows = Moves { added: vec![(MessageLocation::Outbox(LANE), letter.clone())], ..Moves::default() }
-            .changes(number)
-            .collect();
+        let sent_message = Bytes::from(vec![change]);
+        let rows =
+            Moves { added: vec![(MessageLocation::Outbox(LANE), sent_message.clone())], ..Moves::default() }
+                .changes(number)
+                .collect();
         if self.is(Mutant::SendsInAnotherEntry) {
             log.entries.extend([(None, rows), (Some(change), Vec::new())]);
         } else {
             log.entries.push((Some(change), rows));
         }
-        state.outbox.push(LANE, number, letter);
+        state.outbox.push(LANE, number, sent_message);
         if self.is(Mutant::SendsBeforeTheQuorum) {
             state.outbox.handle_replicated(log.next_number());
         }
@@ -203,9 +206,9 @@ impl World {
         (log.epoch, log.replicated, log.inherited) = (log.epoch + 1, found, found);
         if side == SENDER {
             (state.outbox, state.call) = (Outbox::default(), None);
-            log.letters(MessageLocation::OUTBOX)
-                .into_iter()
-                .for_each(|(number, letter)| state.outbox.push(LANE, number, vec![letter].into()));
+            log.sent_messages(MessageLocation::OUTBOX).into_iter().for_each(|(number, sent_message)| {
+                state.outbox.push(LANE, number, vec![sent_message].into())
+            });
             state.outbox.handle_replicated(log.next_number());
         } else {
             state.receipts.retain(|_, needed| *needed == 0);
@@ -225,7 +228,8 @@ impl World {
             if state.cut.as_ref().is_some_and(|cut| cut.is_held) && !self.is(Mutant::AcceptsDuringACut) {
                 return;
             }
-            let added = new.iter().map(|(_, letter)| (MessageLocation::Inbox, letter.clone())).collect();
+            let added =
+                new.iter().map(|(_, sent_message)| (MessageLocation::Inbox, sent_message.clone())).collect();
             let mut moves = Moves { added, ..Moves::default() };
             if self.is(Mutant::MarksInAnotherEntry) {
                 log.append(None, &std::mem::take(&mut moves));
@@ -274,7 +278,7 @@ impl Model for World {
         offer(Action::Send, left.sends > 0);
         offer(Action::Offer, state.call.is_none());
         offer(Action::Timeout, state.call.is_some() && left.timeouts > 0);
-        offer(Action::Handle, !logs[RECEIVER].letters(MessageLocation::INBOX).is_empty());
+        offer(Action::Handle, !logs[RECEIVER].sent_messages(MessageLocation::INBOX).is_empty());
         offer(Action::Hold, left.cuts > 0);
         offer(Action::Copy(SENDER), cut.as_ref().is_some_and(|cut| cut.sender.is_none()));
         offer(Action::Copy(RECEIVER), cut.as_ref().is_some_and(|cut| cut.receiver.is_none()));
@@ -309,10 +313,10 @@ impl Model for World {
             }
             Action::Failover(side, found) => self.fail_over(&mut state, side, found),
             Action::Offer => {
-                let (_, letters) = state.outbox.take_batches(MonotonicTime::MAX).pop()?;
+                let (_, sent_messages) = state.outbox.take_batches(MonotonicTime::MAX).pop()?;
                 state.calls += 1;
                 state.call = Some(state.calls);
-                state.batches.insert(state.calls, Batch { source: 0, stamp: 0, letters });
+                state.batches.insert(state.calls, Batch { source: 0, stamp: 0, sent_messages });
                 if self.is(Mutant::SendsTheNextBatchEarly) {
                     state.end_call(Some(Receipt::default()), false);
                 }
@@ -325,8 +329,8 @@ impl Model for World {
             Action::Confirm(_) => state.end_call(Some(Receipt::default()), true),
             Action::Handle => {
                 let log = &mut state.logs[RECEIVER];
-                let (number, letter) = log.letters(MessageLocation::INBOX)[0];
-                let mut change = Some(letter);
+                let (number, sent_message) = log.sent_messages(MessageLocation::INBOX)[0];
+                let mut change = Some(sent_message);
                 if self.is(Mutant::RemovesInAnotherEntry) {
                     log.append(change.take(), &Moves::default());
                 }
@@ -360,14 +364,14 @@ impl Model for World {
                 state.logs[SENDER].changes().iter().all(|change| known.contains(change))
             }),
             Property::always(CUT_AGREES, |_, state: &State| match &state.cut {
-                Some(Cut { sender: Some((sent, letters)), receiver: Some(received), .. }) => {
-                    *sent == [&received[..], letters].concat()
+                Some(Cut { sender: Some((sent, sent_messages)), receiver: Some(received), .. }) => {
+                    *sent == [&received[..], sent_messages].concat()
                 }
                 _ => true,
             }),
             Property::sometimes("all messages are handled and deleted", |world: &Self, state: &State| {
                 state.logs[RECEIVER].changes().len() == usize::from(world.budget.sends)
-                    && state.logs[SENDER].letters(MessageLocation::OUTBOX).is_empty()
+                    && state.logs[SENDER].sent_messages(MessageLocation::OUTBOX).is_empty()
             }),
         ]
     }

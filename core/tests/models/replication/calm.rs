@@ -51,7 +51,7 @@ impl World {
     fn mend(&self, state: &mut State) {
         let (at, run) = state.register.primary;
         if state.nodes[at as usize].primary().is_some_and(|primary| primary.phase() == Phase::Releasing) {
-            self.step(state, &Action::GiveUp(at));
+            self.step(state, &Action::PermanentFailure(at));
         }
         let node = &state.nodes[at as usize];
         let released = node.released == Some(state.register.record.epoch)

@@ -44,7 +44,7 @@ impl World {
                 Role::Replica(Box::new(ReplicaLog::restore(saved, self.acks, true, store_id)));
             check_kept(state, &held);
         } else if self.mutant != Mutant::SetsNothingAside
-            && state.register.losses.gave_up(partition(), replica.last())
+            && state.register.losses.has_abandoned(partition(), replica.last())
         {
             *node = self.blank(at, node.run + 1);
         }

@@ -179,7 +179,7 @@ impl World {
                 let actions = primary.handle_release_requested(now);
                 self.run(state, *at, actions);
             }
-            Action::GiveUp(at) => {
+            Action::PermanentFailure(at) => {
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
                 let actions = primary.release_now();
                 self.run(state, *at, actions);

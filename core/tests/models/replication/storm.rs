@@ -101,7 +101,9 @@ fn weight(action: &Action, mood: &[usize; 6]) -> usize {
         | Action::Release(_)
         | Action::ChangeWanted => (2, mood[5]),
         Action::AcceptLoss(_) => (30, 4),
-        Action::SnapshotFails(..) | Action::Swap(..) | Action::Retire(_) | Action::GiveUp(_) => (1, 4),
+        Action::SnapshotFails(..) | Action::Swap(..) | Action::Retire(_) | Action::PermanentFailure(_) => {
+            (1, 4)
+        }
     };
     usual * factor
 }

@@ -226,7 +226,7 @@ pub enum Action {
     /// The leader requests the release of the epoch.
     Release(u8),
     /// A release that waits too long for other replicas is completed without them.
-    GiveUp(u8),
+    PermanentFailure(u8),
     ChangeWanted,
     Gone(u8),
     /// A node announces its departure, and runs until it crashes.

@@ -6,7 +6,7 @@ use tumen_actors::supervision::{ActorTracker, Count, KindCount, KindMailboxes};
 use tumen_actors::usage::{Tally, UsageRow};
 use tumen_core::SortedMap;
 use tumen_core::cluster::health::outcomes::{Receiver, Verdict};
-use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
+use tumen_core::supervision::{ActorName, Case, ProblemReport, Trouble};
 
 use super::page::{Kind, Page, Seconds};
 use crate::node::Node;
@@ -20,7 +20,7 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     put_waiting_casts(page, node);
     put_queue_budget(page, actor_tracker.queue_budget());
     put_failing_calls(page, node);
-    put_troubles(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
+    put_problems(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
 }
 
 fn put_counts(page: &mut Page, counts: &[KindCount]) {
@@ -32,7 +32,11 @@ fn put_counts(page: &mut Page, counts: &[KindCount]) {
     };
     put("tumen_actor_restarts_total", "Restarts of actors.", Count::Restart);
     put("tumen_actor_failed_starts_total", "Starts of actors that failed.", Count::FailedStart);
-    put("tumen_actor_give_ups_total", "Actors that exceeded their limit of restarts.", Count::GiveUp);
+    put(
+        "tumen_actor_give_ups_total",
+        "Actors that exceeded their limit of restarts.",
+        Count::PermanentFailure,
+    );
     put("tumen_actor_panics_total", "Handlers and hooks that panicked.", Count::Panic);
     put("tumen_actor_timeouts_total", "Handlers and hooks that exceeded their time limit.", Count::Timeout);
     put(
@@ -91,7 +95,7 @@ fn put_usage(page: &mut Page, actor_tracker: &ActorTracker) {
         it.waited.as_secs_f64()
     });
     put("tumen_actor_refused_total", "Messages that were refused, or expired before their turn.", |it| {
-        it.refused as f64
+        it.rejected as f64
     });
 }
 
@@ -118,7 +122,7 @@ fn put_limits(page: &mut Page, actor_tracker: &ActorTracker) {
         it.totals.waited.as_secs_f64()
     });
     put("tumen_limit_refused_total", Kind::Counter, "Calls that got no permit in time.", |it| {
-        it.totals.refused as f64
+        it.totals.rejected as f64
     });
 
     let help = "Methods that this node limits because their calls keep timing out.";
@@ -179,7 +183,7 @@ fn labels_of(receiver: &Receiver) -> [(&str, &str); 3] {
     [("peer", peer), ("role", receiver.role), ("kind", &receiver.kind)]
 }
 
-fn put_troubles(page: &mut Page, report: &TroubleReport) {
+fn put_problems(page: &mut Page, report: &ProblemReport) {
     page.family("tumen_actors_troubled", Kind::Gauge, "Actors that hang, fail or do not run.");
     for it in &report.kinds {
         let ActorName { role, kind, .. } = &it.oldest.actor;

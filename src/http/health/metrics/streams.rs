@@ -11,8 +11,12 @@ pub(super) fn put(page: &mut Page, node: &Node) {
         "Memory for the unread items of streamed replies.",
         counts.bytes,
     );
-    page.counter("tumen_streams_cut_total", "Streamed replies that this node has cut.", counts.cut);
-    page.counter("tumen_streams_refused_total", "Streamed replies for which it had no room.", counts.refused);
+    page.counter("tumen_streams_cut_total", "Streamed replies that this node has cut.", counts.aborted);
+    page.counter(
+        "tumen_streams_refused_total",
+        "Streamed replies for which it had no room.",
+        counts.rejected,
+    );
 
     let sockets = node.sockets().open.len() as u64;
     page.gauge("tumen_web_sockets_open", "WebSockets that were opened with a SocketUpgrade.", sockets);

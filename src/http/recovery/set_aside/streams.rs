@@ -1,4 +1,4 @@
-//! The inputs of `tumen set-aside restore`, in the frames that [`lost_rows`](crate::http::lost_rows) reads.
+//! The inputs of `tumen set-aside restore`, in the frames that [`lost_rows`](crate::http::backup::lost_rows) reads.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use tumen_core::partitions::damage::RowsPage;
 use tumen_core::table::KeyRange;
 
 use crate::http::app::{AppState, no_snapshot, node_name};
-use crate::http::lost_rows::Frame;
+use crate::http::backup::lost_rows::Frame;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::workers::calls::segment;
 use crate::node::Node;
-use crate::node::recovery::set_aside::restoring::FilePlace;
+use crate::node::recovery::set_aside::restoring::FilePosition;
 use crate::state::user_partition;
 
 /// Maximum wait for a primary that can read its rows.
@@ -31,7 +31,7 @@ pub(crate) async fn files(State(app): State<AppState>, uri: Uri) -> Result<Body,
     if !app.node.live_nodes().contains(&holder) {
         return Err(ErrorResponse::not_found(format!("no live node is named {holder}")));
     }
-    Ok(frames(&app, FilePlace::default(), move |node, place: FilePlace| {
+    Ok(frames(&app, FilePosition::default(), move |node, place: FilePosition| {
         let holder = holder.clone();
         let name = name.clone();
         async move {
@@ -39,8 +39,8 @@ pub(crate) async fn files(State(app): State<AppState>, uri: Uri) -> Result<Body,
                 node.inquiries().set_aside.read(&holder, name, place).await.map_err(|err| err.to_string())?;
             Ok(piece.map(|piece| {
                 let next = match piece.is_last {
-                    true => FilePlace { file: place.file + 1, offset: 0 },
-                    false => FilePlace { offset: place.offset + piece.bytes.len() as u64, ..place },
+                    true => FilePosition { file: place.file + 1, offset: 0 },
+                    false => FilePosition { offset: place.offset + piece.bytes.len() as u64, ..place },
                 };
                 (Frame::File(piece), next)
             }))

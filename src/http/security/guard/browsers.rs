@@ -99,7 +99,7 @@ pub(super) async fn serve(
         };
     };
 
-    if let Some(reason) = rules.refusal(&target) {
+    if let Some(reason) = rules.rejection(&target) {
         if guard.overrides_hook(&mut request, required) {
             return run_checked(request, next).await;
         }
@@ -138,12 +138,12 @@ pub(super) async fn serve(
         return run_checked(request, next).await;
     }
 
-    refuse(decision.err(), is_trusted, is_watch, |rejection| guard.reject(&request, rejection))
+    reject(decision.err(), is_trusted, is_watch, |rejection| guard.reject(&request, rejection))
 }
 
 /// Returns the response to a request that the hook has not admitted, with the hook's error if it has failed. `reject`
 /// logs a rejection.
-pub(super) fn refuse(
+pub(super) fn reject(
     error: Option<Error>,
     is_trusted: bool,
     is_watch: bool,
@@ -201,10 +201,10 @@ fn is_of_other_page(headers: &HeaderMap) -> bool {
 fn while_allowed(response: Response, access: Access) -> Response {
     let is_stream = access.target.is_stream;
     // In a task, because the stream of a client that doesn't read is not polled.
-    let refused = AbortOnDropHandle::new(task::spawn(wait_for_rejection(access)));
+    let rejected = AbortOnDropHandle::new(task::spawn(wait_for_rejection(access)));
 
     response.map(|body| {
-        let allowed = body.into_data_stream().take_until(refused);
+        let allowed = body.into_data_stream().take_until(rejected);
         if !is_stream {
             return Body::from_stream(allowed);
         }

@@ -51,8 +51,8 @@ impl AdmittedByHook {
         drop(decided);
 
         // The token comes last, so that the application's own bearer tokens don't count as wrong ones.
-        let refused = decisions.iter().filter(|is_admitted| !**is_admitted).count();
-        if (refused == 0 && failure.is_none()) || self.guard.overrides_hook(request, &[Role::Read]) {
+        let rejected = decisions.iter().filter(|is_admitted| !**is_admitted).count();
+        if (rejected == 0 && failure.is_none()) || self.guard.overrides_hook(request, &[Role::Read]) {
             return Ok(0);
         }
         if let Some(reason) = failure {
@@ -61,7 +61,7 @@ impl AdmittedByHook {
 
         let mut decisions = decisions.into_iter();
         rows.retain(|_| decisions.next() == Some(true));
-        Ok(refused)
+        Ok(rejected)
     }
 
     async fn decide(&self, route: &JsonRoute, row: &mut FoundRow) -> Result<bool> {

@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use tumen_actors::call_chain;
 
-use super::browsers::{DECIDE_AGAIN_EVERY, is_from_trusted_page, refuse};
+use super::browsers::{DECIDE_AGAIN_EVERY, is_from_trusted_page, reject};
 use super::{Guard, web_sockets};
 use crate::error::Result;
 use crate::http::HttpOptions;
@@ -53,7 +53,7 @@ impl SocketLogin {
 
         // A server of the application has no guard, and checks no tokens on its own routes.
         let Some(guard) = head.extensions.get::<Guard>() else {
-            return Err(Box::new(refuse(error, is_trusted, false, IntoResponse::into_response)));
+            return Err(Box::new(reject(error, is_trusted, false, IntoResponse::into_response)));
         };
         let mut request = Request::from_parts(head.clone(), Body::empty());
         // Without its prefix, `/game/ready` would pass for the probe that needs no token.
@@ -64,7 +64,7 @@ impl SocketLogin {
             // Middleware may have taken an identity from the cookie of a foreign page.
             return Ok(Self { identity: None, access: None, offers_token });
         }
-        Err(Box::new(refuse(error, is_trusted, false, |rejection| guard.reject(&request, rejection))))
+        Err(Box::new(reject(error, is_trusted, false, |rejection| guard.reject(&request, rejection))))
     }
 
     /// Completes the response that accepts the socket.

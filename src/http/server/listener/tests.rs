@@ -157,14 +157,14 @@ async fn connections_are_bounded() {
     let _held = (send(&server, b"GET").await, send(&server, b"GET").await);
     // The server may not have accepted the two connections when the third one arrives. It rejects further ones as soon as it
     // has.
-    let refused = loop {
+    let rejected = loop {
         let told =
             read_to_end(send(&server, b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await).await;
         if !told.starts_with("HTTP/1.1 200") {
             break told;
         }
     };
-    assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("overloaded"), "{refused}");
+    assert!(rejected.starts_with("HTTP/1.1 503") && rejected.contains("overloaded"), "{rejected}");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tumen_core::names::children::tree::DEPTH_MAX;
 use tumen_core::sorting::SharedSort;
 
 use crate::node::children::supervision::tree::unescaped;
-use crate::node::children::supervision::troubled::TroubledActor;
+use crate::node::children::supervision::unhealthy::TroubledActor;
 use crate::node::handle::Node;
 
 /// Lists children of any node within the limits of a query, the unhealthy ones first.
@@ -46,16 +46,16 @@ pub(super) fn tree(node: &Node, query: &TreeQuery) -> Option<TreeEntry> {
 impl<'a> Listing<'a> {
     pub(super) fn new(node: &'a Node, query: &TreeQuery) -> Self {
         let table = node.names().table();
-        let troubled = TroubledActor::all(node.runtime());
+        let unhealthy = TroubledActor::all(node.runtime());
         let mut listed_first = BTreeSet::new();
-        for actor in &troubled {
+        for actor in &unhealthy {
             let name = unescaped(&actor.name).and_then(|bytes| Name::new(bytes).ok());
             let upwards = std::iter::successors(name, |name| table.owner_of(name));
             listed_first.extend(upwards.take(DEPTH_MAX as usize + 1));
         }
 
         let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
-        Self { node, troubled, listed_first, limit, entries_left: ENTRIES_MAX }
+        Self { node, troubled: unhealthy, listed_first, limit, entries_left: ENTRIES_MAX }
     }
 
     pub(super) fn list_below(&mut self, parent: &mut TreeEntry, mut names: Vec<Name>) {

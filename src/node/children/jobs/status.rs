@@ -10,7 +10,7 @@ use tumen_core::names::children::schedules::ScheduleProgress;
 use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::supervision::{FailingWork, Trouble};
 
-use crate::node::children::supervision::troubled::TroubledActor;
+use crate::node::children::supervision::unhealthy::TroubledActor;
 use crate::node::handle::Node;
 
 /// A function that is declared with `singleton_task`, `sharded_task` or `scheduled_task`. All times are milliseconds
@@ -85,14 +85,14 @@ pub enum JobState {
 /// Describes jobs with the problems that the cluster has at one moment.
 pub(crate) struct JobSurvey<'a> {
     node: &'a Node,
-    troubled: Vec<TroubledActor>,
+    unhealthy: Vec<TroubledActor>,
     failing: Vec<FailingWork>,
 }
 
 impl<'a> JobSurvey<'a> {
     pub(crate) fn new(node: &'a Node) -> Self {
-        let troubled = TroubledActor::all(node.runtime());
-        Self { node, troubled, failing: node.runtime().health().failing_work() }
+        let unhealthy = TroubledActor::all(node.runtime());
+        Self { node, unhealthy, failing: node.runtime().health().failing_work() }
     }
 
     /// Describes the jobs that have a record or that this node declares, sorted by name.
@@ -106,7 +106,7 @@ impl<'a> JobSurvey<'a> {
 
     pub(crate) fn describe(&self, name: &Name) -> Option<Job> {
         let table = self.node.names().table();
-        // A job has no record while a member runs an older version.
+        // A job has no record until its directory has stored one.
         let record = table.job(name).or_else(|| {
             let declared = self.node.inquiries().declarations.job(name)?;
             Some(JobRecord::new(name, declared.form, declared.times.clone()))
@@ -149,8 +149,8 @@ impl<'a> JobSurvey<'a> {
 
     /// Replaces the state with any that an operator has to know first.
     fn add_problems(&self, job: &mut Job, claims: &[Claim]) {
-        let troubles: Vec<_> = self.troubled.iter().filter(|it| it.kind == job.name).collect();
-        let has_trouble = |trouble| troubles.iter().any(|it| it.trouble == trouble);
+        let problems: Vec<_> = self.unhealthy.iter().filter(|it| it.kind == job.name).collect();
+        let has_problem = |problem| problems.iter().any(|it| it.trouble == problem);
         let has_status = |is_wanted: fn(&ChildStatus) -> bool| {
             claims.iter().filter_map(Claim::child).any(|child| is_wanted(&child.status))
         };
@@ -163,14 +163,14 @@ impl<'a> JobSurvey<'a> {
                 Trouble::Blocking | Trouble::Stuck => format!("it {}: {}", it.trouble, it.detail),
                 _ => it.detail.clone(),
             };
-            job.last_error = failing.map(|it| it.error.clone()).or_else(|| troubles.first().map(describe));
+            job.last_error = failing.map(|it| it.error.clone()).or_else(|| problems.first().map(describe));
         }
 
         let is_declared =
             self.node.inquiries().declarations.jobs().iter().any(|it| it.kind.as_str() == job.name);
         let pause = self.node.runtime().lease_guard().restore_pause();
-        let has_fault = [Trouble::KeepsFailing, Trouble::FailsToStart].into_iter().any(has_trouble);
-        if has_trouble(Trouble::Undeclared) || (claims.is_empty() && !is_declared && !job.is_paused) {
+        let has_fault = [Trouble::KeepsFailing, Trouble::FailsToStart].into_iter().any(has_problem);
+        if has_problem(Trouble::Undeclared) || (claims.is_empty() && !is_declared && !job.is_paused) {
             job.state = JobState::Undeclared;
             job.last_error =
                 Some(format!("no node declares the job; `tumen jobs remove {}` deletes it", job.name));
@@ -179,7 +179,7 @@ impl<'a> JobSurvey<'a> {
             job.state = JobState::Stopping;
         } else if job.is_paused {
             job.state = JobState::Paused;
-        } else if has_trouble(Trouble::Stopped) {
+        } else if has_problem(Trouble::Stopped) {
             job.state = JobState::Stopped;
         } else if pause.blocks_timers() || pause.holds_work() {
             job.state = JobState::Held;

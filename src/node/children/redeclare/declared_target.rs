@@ -93,28 +93,15 @@ impl DeclaredTarget {
         self.in_force(node).filter(|version| !version.matches(&self.declared) && is_declared())
     }
 
-    /// Returns false during a restore, and while a member's version is too old.
+    /// Returns false during a restore.
     pub(super) fn may_change(&self, node: &Node) -> bool {
-        let mapping = || node.shard_client().sets.mapping_of(&self.name).unwrap_or_default();
-        let is_halted =
-            self.is_set && node.snapshot().is_none_or(|it| shards::older_member(&it, mapping()).is_some());
-        !is_halted
-            && node.names().is_upgraded()
-            && !node.runtime().lease_guard().restore_pause().blocks_timers()
+        !node.runtime().lease_guard().restore_pause().blocks_timers()
     }
 
     /// Returns why a version can't start, as far as that shows without an attempt.
     pub(super) fn obstacle(&self, node: &Node, version: &Version) -> Option<String> {
         let names = node.names();
-        if let Err(err) = names.check_needs(&version.spec) {
-            return Some(err.to_string());
-        }
         let present = self.in_force(node)?;
-        if present.count != version.count
-            && let Err(err) = node.shard_client().sets.check_keeps_state(&self.name, version.count)
-        {
-            return Some(err.to_string());
-        }
 
         // Without a node for either version there is nothing to lose.
         if !names.fitting_hosts(&version.spec).is_empty() || names.fitting_hosts(&present.spec).is_empty() {
@@ -146,7 +133,7 @@ impl DeclaredTarget {
             for index in 0..present.wanted {
                 let name = if self.is_set { shards::name_of(&self.name, index) } else { self.name.clone() };
                 let has_failed = match node.name_client().child_info(&name) {
-                    None => given_up(node, &name).is_some(),
+                    None => abandoned(node, &name).is_some(),
                     Some(child) if !is_same_child(&child.spec, &version.spec) => false,
                     Some(child) => {
                         let first = *first_restarts.entry(index).or_insert(child.restarts);
@@ -176,13 +163,13 @@ impl DeclaredTarget {
         let past =
             node.runtime().lease_guard().actor_tracker().past_of(&actor_name(child, &self.declared.spec));
         (past.last_error)
-            .or_else(|| Some(given_up(node, child)?.why))
+            .or_else(|| Some(abandoned(node, child)?.why))
             .or_else(|| node.name_client().reason_not_running(child))
             .unwrap_or_else(|| "see the nodes' logs".to_owned())
     }
 }
 
-fn given_up(node: &Node, child: &Name) -> Option<PermanentlyFailed> {
+fn abandoned(node: &Node, child: &Name) -> Option<PermanentlyFailed> {
     let key = permanently_failed::key_of(child);
     PermanentlyFailed::decode(&key, &node.names().table().meta(&key)?.value)
 }

@@ -103,7 +103,7 @@ impl ShardClient {
 
     /// Returns the error of a message that no instance has taken.
     pub(crate) fn not_running(&self, set: &Name, err: &str) -> Error {
-        self.blame(set, Error::NotRunning(format!("{err}; nothing changed; retry later")))
+        self.blame(set, Error::NotRunning(format!("{err}; nothing changed; retry later").into()))
     }
 
     fn halted(&self, set: &Name, err: &str) -> Error {

@@ -87,7 +87,7 @@ pub(crate) fn factory_of(kind: &ChildKind, sets: &[DeclaredSet], start: ChildFac
             FactoryError::Ignored => FactoryError::Failed(
                 "a shard can't decline to run, because its keys need an owner".to_owned(),
             ),
-            failed @ (FactoryError::Failed(_) | FactoryError::Refused(_)) => failed,
+            failed @ (FactoryError::Failed(_) | FactoryError::Rejected(_)) => failed,
         }))
     })
 }

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use tumen_actors::names::NameTable;
 use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
-use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::names::children::permanently_failed;
 use tumen_core::names::children::shards::{self, Mapping, Record, SetCommand};
 use tumen_core::names::registry::request::Request;
@@ -118,16 +117,7 @@ impl Sets {
 
     /// Returns why no shard of a set can run.
     pub(crate) fn obstacle(&self, set: &Name) -> Option<String> {
-        let snapshot = self.runtime.snapshots().newest()?;
         let mapping = self.mapping_of(set).unwrap_or_default();
-        if mapping == Mapping::Consistent
-            && let Some(reason) = Requirement::CONSISTENT_MAPPING.obstacle(&snapshot.members)
-        {
-            return Some(reason);
-        }
-        if let Some(older) = shards::older_member(&snapshot, mapping) {
-            return Some(format!("sets of shards need tumen 0.1.8 on all nodes; upgrade {older} first"));
-        }
 
         let claim = self.table().claim(set)?;
         let is_own_guard =
@@ -212,20 +202,6 @@ impl Sets {
             table.has_state(&name) || table.has_state_below(&name)
         });
         indexes
-    }
-
-    /// Rejects a count at which an older member would delete the state of the children of removed shards.
-    pub(crate) fn check_keeps_state(&self, set: &Name, count: u32) -> Result<()> {
-        if let Some(older) = self.runtime.names().trees().older_member()
-            && let Some(known) = self.get(set)
-            && known.names.iter().skip(count as usize).any(|name| self.table().has_state_below(name))
-        {
-            return Err(Error::refused(format!(
-                "the children that the shards of {set} own would lose their saved state; nothing changed; upgrade {older} to \
-                 tumen 0.1.9 first"
-            )));
-        }
-        Ok(())
     }
 
     /// Waits until this node has all that the directory of a set has logged.

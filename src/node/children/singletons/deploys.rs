@@ -63,7 +63,6 @@ impl<'a> Deploys<'a> {
             return Ok(true);
         }
 
-        self.node.names().check_needs(spec)?;
         for other in &others {
             self.node.names().catch_up(directory_of(other), self.node.config().call_deadline).await?;
             if !self.may_retire(other).await {
@@ -127,7 +126,7 @@ impl<'a> Deploys<'a> {
 
     async fn review(&self) -> Result<(), NameFailure> {
         let name = &self.singleton.name;
-        if !self.node.names().is_upgraded() || self.is_restoring() {
+        if self.is_restoring() {
             return Ok(());
         }
         if self.table.declaration(name).is_none() {

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tumen_actors::maintenance_timer;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::jobs::JobForm;
 use tumen_core::supervision::Trouble;
 
@@ -26,12 +25,7 @@ pub(super) async fn wait_for_restart(node: &Node, singleton: &Singleton) {
         }
         maintenance_timer::pause(REVIEW_EVERY).await;
 
-        // An older node drops a whole report if it doesn't know one of the problems in it.
-        let is_known = node.snapshot().is_some_and(|it| it.all_have(Feature::Jobs));
-        if !is_known
-            || table.claim(&singleton.name).is_some()
-            || !table.later_names(&singleton.name).is_empty()
-        {
+        if table.claim(&singleton.name).is_some() || !table.later_names(&singleton.name).is_empty() {
             reported = None;
         } else if reported.is_none() {
             reported = Some(report(node, singleton, Arc::clone(&is_wanted)));

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::task;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, PartitionId};
@@ -100,8 +99,7 @@ impl Restarts {
     }
 
     pub(crate) async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
-        let (nodes, older): (Vec<_>, Vec<_>) =
-            self.cluster.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
+        let nodes = self.cluster.live_node_infos();
         let request = serde_json::json!(actor).to_string().into_bytes();
         let responses: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
         let responses = task::join_all(responses).await;
@@ -114,11 +112,9 @@ impl Restarts {
             return Err(CallError::Timeout { maybe_applied: true }.into());
         }
         crate::node::membership::unavailability::check_members(self.cluster.runtime())?;
-        let advice = match older.first() {
-            Some(node) => format!("{} runs a version before 0.1.6, which restarts no actors", node.name()),
-            None => "`tumen actors` lists the troubled ones".to_owned(),
-        };
-        Err(Error::NotFound(format!("found no {actor}; nothing was changed; {advice}")))
+        Err(Error::NotFound(format!(
+            "found no {actor}; nothing was changed; `tumen actors` lists the troubled ones"
+        )))
     }
 
     /// `None`: the node did not answer.

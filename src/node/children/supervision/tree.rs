@@ -9,7 +9,6 @@ use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 use tumen_actors::task;
 use tumen_core::NodeName;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::names::registry::directory::DirectoryEvent;
 use tumen_core::names::{Name, Reason};
 use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
@@ -73,9 +72,8 @@ impl Trees {
         if name == self.cluster.own_name() {
             return self.own(query.clone()).await.ok_or_else(|| "it is stopping".to_owned());
         }
-        let node = self.cluster.live_node_infos().into_iter().find(|it| it.name() == name);
-        if !node.ok_or("it is unreachable")?.has(Feature::Trees) {
-            return Err("it runs a version before 0.1.6, which shows no tree".to_owned());
+        if self.cluster.live_node_infos().iter().all(|it| it.name() != name) {
+            return Err("it is unreachable".to_owned());
         }
         let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
         let request = serde_json::json!(query).to_string().into_bytes();
@@ -99,7 +97,7 @@ impl Trees {
 
     fn survey(&self, query: &TreeQuery) -> TreeEntry {
         let reports = self.cluster.runtime().health().actor_reports();
-        let mut troubles = Vec::new();
+        let mut problems = Vec::new();
         for (reporter, report) in &reports {
             for kind in &report.kinds {
                 for Case { actor, detail, age } in kind.cases() {
@@ -108,7 +106,7 @@ impl Trees {
                     let child = if is_of_instance { None } else { self.child_named(actor.role, &actor.name) };
                     let host = child.as_ref().and_then(|it| it.stage.node()).map_or(reporter, |it| &it.node);
                     if host == self.cluster.own_name() {
-                        troubles.push(Finding { actor, trouble: kind.trouble, detail, age: *age });
+                        problems.push(Finding { actor, trouble: kind.trouble, detail, age: *age });
                     }
                 }
             }
@@ -120,7 +118,7 @@ impl Trees {
             .flat_map(|owner| self.names.children_of(owner))
             .map(|name| name.to_string())
             .collect();
-        let mut root = self.cluster.runtime().lease_guard().actor_tracker().tree(query, &owned, &troubles);
+        let mut root = self.cluster.runtime().lease_guard().actor_tracker().tree(query, &owned, &problems);
         self.add_directory_facts(&mut root);
         root
     }

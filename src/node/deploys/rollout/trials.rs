@@ -17,7 +17,6 @@ use tumen_actors::names::children::mover::Mover;
 use tumen_actors::supervision::Reported;
 use tumen_actors::supervision::own_starts::{Family, Starts};
 use tumen_core::NodeBoot;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::names::children::placement::PlacementStrategy;
@@ -127,7 +126,7 @@ impl Trial {
         let pins = node.names().mover().pins();
         let may_move = |name: &[u8], child: &Child| {
             let is_pinned = child.status.holder().is_some_and(|it| pins.holds_child(name, &it.node));
-            can_be_tried(snapshot, &child.spec) && !is_pinned
+            can_be_tried(&child.spec) && !is_pinned
         };
         let first = self.subject.find(node, may_move)?;
         // The new form of a job starts only after the last node with the previous form has left.
@@ -148,23 +147,21 @@ impl Trial {
 
         // Children with other needs have other hosts.
         let needs = first.spec.needs();
-        let fits = |child: &Child| can_be_tried(snapshot, &child.spec) && child.spec.needs() == needs;
+        let fits = |child: &Child| can_be_tried(&child.spec) && child.spec.needs() == needs;
         let fits_and_may_move = |name: &[u8], child: &Child| fits(child) && may_move(name, child);
         let has_tried = |host: &NodeBoot| is_established || alike.contains(&host);
         let is_tried = |_: &[u8], child: &Child| {
             fits(child) && child.status.holder().is_some_and(|it| has_tried(&it.node))
         };
         // A node that has started after this one may be trying the child itself.
-        let keeps_child =
-            |host: &NodeBoot| is_costly || host.boot > node.id().boot || !snapshot.all_have(Feature::Mover);
+        let keeps_child = |host: &NodeBoot| is_costly || host.boot > node.id().boot;
         let is_new = |host: &NodeBoot| has_tried(host) || (host != eldest_host && keeps_child(host));
         let runs_on_new =
             |_: &[u8], child: &Child| fits(child) && child.status.holder().is_some_and(|it| is_new(&it.node));
 
         let mut own = None;
         if !is_costly && eldest_host != node.id() {
-            own =
-                self.pick_own(node, snapshot, self.subject.find(node, is_tried).is_some(), fits_and_may_move);
+            own = self.pick_own(node, self.subject.find(node, is_tried).is_some(), fits_and_may_move);
         }
         if own.is_none() && self.subject.find(node, runs_on_new).is_some() {
             return None;
@@ -195,12 +192,11 @@ impl Trial {
     fn pick_own(
         &self,
         node: &Node,
-        snapshot: &Snapshot,
         is_tried: bool,
         fits: impl Fn(&[u8], &Child) -> bool,
     ) -> Option<KnownChild> {
         let TrialTarget::Family(family) = &self.subject else { return None };
-        let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
+        let can_arrive = self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
         match node.runtime().lease_guard().actor_tracker().own_starts().of(family) {
             Some(Starts::Succeeded) => return None,
             // A child that starts nowhere proves nothing about this node.
@@ -288,8 +284,8 @@ fn describe_downtime(node: &Node, child: &KnownChild) -> (String, Evidence) {
     let Some(state) = node.name_client().reason_not_running(&child.name) else {
         return (RolloutBlocker::too_early().text, Evidence::Nothing);
     };
-    let trouble = node.name_client().trouble_of(&child.name).map(|(trouble, _)| trouble);
-    if trouble == Some(Trouble::FailsToStart) {
+    let problem = node.name_client().problem_of(&child.name).map(|(problem, _)| problem);
+    if problem == Some(Trouble::FailsToStart) {
         return (state, Evidence::Error);
     }
 
@@ -297,7 +293,7 @@ fn describe_downtime(node: &Node, child: &KnownChild) -> (String, Evidence) {
     if let Some(error) = last_error_here(node, child) {
         return (format!("{state}; the last error on {} was: {error}", node.name()), Evidence::Error);
     }
-    (state, if trouble.is_some() { Evidence::Symptom } else { Evidence::Nothing })
+    (state, if problem.is_some() { Evidence::Symptom } else { Evidence::Nothing })
 }
 
 /// Returns the last error of a family that has never started on this node, or else the child's own last error here.
@@ -313,9 +309,7 @@ fn last_error_here(node: &Node, child: &KnownChild) -> Option<String> {
 pub(super) async fn with_same_release<'a>(node: &Node, hosts: &[&'a Member]) -> Option<Vec<&'a NodeBoot>> {
     let mut alike = Vec::new();
     for host in hosts {
-        if host.info.has(Feature::Singletons)
-            && node.inquiries().declarations.has_same_release(host.id()).await?
-        {
+        if node.inquiries().declarations.has_same_release(host.id()).await? {
             alike.push(host.id());
         }
     }
@@ -351,12 +345,9 @@ fn select(
     })
 }
 
-/// A failed trial must not end a child for good, and a placement of the user may keep it on its node. An older primary counts
-/// the failure against the child's limit.
-fn can_be_tried(snapshot: &Snapshot, spec: &Specification) -> bool {
-    spec.restart != Restart::Temporary
-        && (spec.restart_limit().is_none() || snapshot.all_have(Feature::Mover))
-        && !matches!(spec.strategy(), PlacementStrategy::Own(_))
+/// A failed trial must not end a child for good, and a placement of the user may keep it on its node.
+fn can_be_tried(spec: &Specification) -> bool {
+    spec.restart != Restart::Temporary && !matches!(spec.strategy(), PlacementStrategy::Own(_))
 }
 
 /// Returns the members that suit a child. Those of weight 0 do so only if no other does.

@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use tumen_actors::entities::{EntityKinds, Index, IndexRow, IndexSource, RoundError};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
@@ -23,7 +22,7 @@ use tumen_core::entities::indexes::address_of;
 use tumen_core::entities::indexes::requests::{FIND, Find, Findings, RowRange, Wanted};
 use tumen_core::entities::requests::{GET, Page, SCAN, Scan};
 use tumen_core::ids::NodeBoot;
-use tumen_core::partitions::reject_reason::refused;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{NodeName, PartitionId, SortedMap};
 
@@ -81,14 +80,6 @@ impl Agreements {
     pub(super) fn new(partitions: PartitionClient, own_name: NodeName, kinds: &EntityKinds) -> Self {
         let agreement = |index| Agreement { index, verdicts: Mutex::default(), turn: Arc::default() };
         Self { partitions, own_name, all: Index::all(kinds).map(agreement).collect() }
-    }
-
-    /// Returns the number by which a node knows the index with this fingerprint.
-    pub(super) fn address(&self, fingerprint: u64, snapshot: &Snapshot, node: &NodeName) -> u64 {
-        if snapshot.member(node.as_str()).is_none_or(|member| member.info.has(Feature::IndexSamples)) {
-            return address_of(fingerprint);
-        }
-        self.unversioned_address(fingerprint)
     }
 
     /// Returns the reason if a primary of this snapshot has other values than this program. A node that doesn't register the
@@ -179,7 +170,7 @@ impl Agreements {
         deadline: Instant,
     ) -> Result<Verdict, RoundError> {
         let index = &agreement.index;
-        let address = self.address(index.info().fingerprint, snapshot, &boot.node);
+        let address = address_of(index.info().fingerprint);
         let remote = |partition| Remote { partitions: &self.partitions, index, address, partition, deadline };
         let all = (0..snapshot.users().spec.partitions).map(PartitionId::user);
         let led: Vec<_> = all.filter(|partition| leads(snapshot, boot, *partition)).map(remote).collect();
@@ -232,8 +223,9 @@ impl Remote<'_> {
         message: MessageId,
         request: &(impl Serialize + Sync),
     ) -> Result<R, CallError> {
-        let body = encode(request, Encoding::Positional).map_err(|err| refused(err.to_string()))?;
-        decode(&self.call(message, body).await?, Encoding::Positional).map_err(|err| refused(err.to_string()))
+        let body = encode(request, Encoding::Positional).map_err(|err| runtime_rejection(err.to_string()))?;
+        decode(&self.call(message, body).await?, Encoding::Positional)
+            .map_err(|err| runtime_rejection(err.to_string()))
     }
 }
 
@@ -246,8 +238,8 @@ impl IndexSource for Remote<'_> {
         Box::pin(async move {
             let find = Find { index: self.address, range, wanted: Wanted::Rows { limit: 1, is_descending } };
             let findings: Findings = self.request(FIND, &find).await?;
-            if let Some(reason) = findings.refusal() {
-                return Err(refused(reason));
+            if let Some(reason) = findings.rejection() {
+                return Err(runtime_rejection(reason));
             }
             let row = findings.rows.first().and_then(|row| split_value(self.index.info().parts, row));
             Ok(row.map(|(value, key)| IndexRow { value: value.into(), key: key.into() }))

@@ -74,7 +74,7 @@ impl MessageClient {
 }
 
 fn pending(now: UnixMillis, partition: u32, listed: &Listed, is_running: bool) -> Option<PendingEffect> {
-    let message = DurableMessage::decode(&listed.letter)?;
+    let message = DurableMessage::decode(&listed.sent_message)?;
     let progress = EffectProgress::decode(message.cause);
     Some(PendingEffect {
         id: format!("{partition}-{}", listed.number),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::entities::projections::{LAGS, Lag, short_name};
 
@@ -61,7 +60,6 @@ impl MessageClient {
         names.extend(lags.iter().map(|lag| &*lag.name));
 
         let now = self.partitions.runtime().lease_guard().clock().unix();
-        let obstacle = Requirement::PROJECTIONS.obstacle(&members);
         let backlogs = &self.entities.entity_kinds().per_node.backlogs;
         let all_missing = backlogs.missing();
         let status = |name: &str| {
@@ -74,15 +72,16 @@ impl MessageClient {
             let lacking =
                 missing.map(|it| format!("{} lacks it or has not enabled it; finish the deploy", it.node));
             let running = lags.iter().filter(|lag| lag.name == name).count();
-            let reason = match &obstacle {
-                _ if total.started as usize == partitions.len() => None,
-                Some(obstacle) => Some(&**obstacle),
-                None if replies.len() < partitions.len() => Some("some partitions did not answer"),
-                None if running < partitions.len() => {
-                    lacking.as_deref().or(Some("some primaries don't run it; finish the deploy"))
-                }
-                None if missed_since.is_some() => Some(MISSED_DELETIONS),
-                None => Some("it is starting over"),
+            let reason = if total.started as usize == partitions.len() {
+                None
+            } else if replies.len() < partitions.len() {
+                Some("some partitions did not answer")
+            } else if running < partitions.len() {
+                lacking.as_deref().or(Some("some primaries don't run it; finish the deploy"))
+            } else if missed_since.is_some() {
+                Some(MISSED_DELETIONS)
+            } else {
+                Some("it is starting over")
             };
             ProjectionStatus {
                 name: short_name(name).to_owned(),

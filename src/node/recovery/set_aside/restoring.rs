@@ -29,7 +29,7 @@ struct Request {
 
 #[derive(Serialize, Deserialize)]
 enum Step {
-    Read(FilePlace),
+    Read(FilePosition),
     Mark(RestoreMark),
 }
 
@@ -52,7 +52,7 @@ impl SetAsideData {
         &self,
         node: &NodeName,
         entry: String,
-        place: FilePlace,
+        place: FilePosition,
     ) -> Result<Option<FilePiece>, RestoreError> {
         self.ask_for_restore(node, &Request { entry, step: Step::Read(place) }).await
     }
@@ -113,7 +113,7 @@ fn carry_out(data_dir: &Path, Request { entry, step }: &Request) -> io::Result<O
     }
 }
 
-fn read(dir: &Path, place: FilePlace) -> io::Result<Option<FilePiece>> {
+fn read(dir: &Path, place: FilePosition) -> io::Result<Option<FilePiece>> {
     let mut paths = names_in(dir, fs::FileType::is_file)?;
     for folder in names_in(dir, fs::FileType::is_dir)? {
         paths.extend(
@@ -153,7 +153,7 @@ pub(crate) struct FilePiece {
 
 /// A place in the files of an entry.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct FilePlace {
+pub(crate) struct FilePosition {
     /// Number of a file in the order of their paths.
     pub(crate) file: usize,
     pub(crate) offset: u64,

@@ -4,43 +4,70 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, KeyedMessage, Target};
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::requests::{CALL, Envelope};
+use tumen_core::partitions::identity::Fingerprint;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
 use super::{MessageSender, Payload};
-use crate::compat::keyed_calls::{RefusedCall, fingerprint};
 use crate::message::KeyedContent;
+use crate::migrations::keyed_calls::RejectedCall;
+use futures_util::future::BoxFuture;
 
 impl KeyedContent {
-    pub(crate) fn message(&self, path: &str, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
+    pub(crate) fn message(&self, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
         let mut digest = self.content.digest(self.name, encoding);
         if let Some(source) = &self.source {
             digest = digest.with_source(source);
         }
-        KeyedMessage { fingerprint: fingerprint(path, id, &body, encoding), id, body, digest }
+        KeyedMessage { fingerprint: fingerprint(self.name, id, &body, encoding), id, body, digest }
     }
 }
 
 impl MessageSender {
-    /// Sends a message with an idempotency key. `path` is the name that `id` stands for, if it may differ from the message's
-    /// own. Returns the reply with its encoding.
-    pub(super) async fn call_keyed(
-        &self,
-        target: Target<'_>,
+    /// Sends a message with an idempotency key. Returns the reply with its encoding.
+    pub(crate) fn call_keyed<'a>(
+        &'a self,
+        target: Target<'a>,
         Payload { id, body, encoding }: Payload,
-        keyed: &KeyedContent,
-        path: Option<&str>,
+        keyed: Box<KeyedContent>,
         options: CallOptions,
-        position: &Mutex<LogPosition>,
-    ) -> (Reply, Encoding) {
-        let send = |message| self.runtime().router().call_keyed(target, message, options, Some(position));
-        let path = path.unwrap_or(keyed.name);
-        let message = keyed.message(path, id, body, encoding);
-        let reply = send(message.clone()).await;
-        let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
+        position: Option<&'a Mutex<LogPosition>>,
+    ) -> BoxFuture<'a, (Reply, Encoding)> {
+        Box::pin(async move {
+            let send = |message| self.runtime().router().call_keyed(target, message, options, position);
+            let message = keyed.message(id, body, encoding);
+            let reply = send(message.clone()).await;
+            let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
 
-        let refused = RefusedCall { keyed, path, message, encoding, conflict };
-        self.call_in_former_forms(refused, send).await.unwrap_or((reply, encoding))
+            let rejected = RejectedCall { keyed: &keyed, message, encoding, conflict };
+            self.call_in_former_forms(rejected, send).await.unwrap_or((reply, encoding))
+        })
     }
+}
+
+/// Returns the hash of a request that is stored with its idempotency key.
+fn fingerprint(path: &str, id: MessageId, body: &[u8], encoding: Encoding) -> Fingerprint {
+    let (previous_id, mut request, start) = request_by_path(path, id, body, encoding);
+    request.extend_from_slice(&body[start..]);
+    Fingerprint::of(previous_id, &request)
+}
+
+/// Returns the type of the request with the path id of its message, the bytes before its message, and their length.
+pub(crate) fn request_by_path(
+    path: &str,
+    id: MessageId,
+    body: &[u8],
+    encoding: Encoding,
+) -> (MessageId, Vec<u8>, usize) {
+    let message = MessageId::of(path).in_encoding(encoding);
+    let mut start = Vec::new();
+    let envelope = if id == CALL { Envelope::decode(body) } else { None };
+    let Some(envelope) = envelope else {
+        return (message, start, 0);
+    };
+    Envelope::begin(envelope.kind, envelope.key, message, &mut start);
+    let len = start.len();
+    (CALL, start, len)
 }

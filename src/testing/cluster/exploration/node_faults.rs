@@ -32,7 +32,7 @@ const SURVIVES_FROM: usize = 3;
 enum Fault {
     Crash,
     Freeze,
-    CutOff,
+    Isolated,
     BreakConnections,
     Stop,
     KillAll,
@@ -116,9 +116,9 @@ impl ExploredCluster {
     fn possible_faults(&self) -> Vec<Fault> {
         let has_disks = self.numbers().iter().all(|number| self.disk(*number).is_some());
         let mut possible =
-            vec![Fault::Freeze, Fault::Freeze, Fault::CutOff, Fault::CutOff, Fault::BreakConnections];
+            vec![Fault::Freeze, Fault::Freeze, Fault::Isolated, Fault::Isolated, Fault::BreakConnections];
         if self.any_node().config().mode == Mode::Async {
-            possible.extend([Fault::CutOff; 3]);
+            possible.extend([Fault::Isolated; 3]);
         }
         if has_disks || self.survives_loss() {
             possible.extend([Fault::Crash, Fault::Crash, Fault::Stop]);
@@ -161,7 +161,7 @@ impl ExploredCluster {
                 saboteur.upgrade().inspect(|saboteur| saboteur.freeze(number));
                 network.freeze(&names[number]);
             }
-            Fault::CutOff => {
+            Fault::Isolated => {
                 let mut others = names;
                 network.cut(&[others.remove(number)], &others);
             }
@@ -176,7 +176,7 @@ impl ExploredCluster {
     async fn carry_out(&self, fault: Fault, number: usize) {
         let length = self.draw_length(match fault {
             Fault::Freeze => self.saboteur.pick(&[SHORT_MS, LONG_MS, LONG_MS]),
-            Fault::CutOff => self.saboteur.pick(&[SHORT_MS, SHORT_MS, LONG_MS]),
+            Fault::Isolated => self.saboteur.pick(&[SHORT_MS, SHORT_MS, LONG_MS]),
             Fault::Crash | Fault::BreakConnections | Fault::Stop | Fault::KillAll => SHORT_MS,
         });
 
@@ -184,7 +184,7 @@ impl ExploredCluster {
         match fault {
             Fault::Crash => self.crash_for(number, length).await,
             Fault::Freeze => self.freeze_for(number, length).await,
-            Fault::CutOff => self.cut_off_for(number, length).await,
+            Fault::Isolated => self.isolated_for(number, length).await,
             Fault::BreakConnections => self.break_connections(number),
             Fault::Stop => {
                 task::for_node(Some(self.node(number).name().as_str().into()), self.stop(number)).await;
@@ -225,11 +225,11 @@ impl ExploredCluster {
     }
 
     /// Until its lease expires, a primary in the mode `async` acknowledges writes that no replica receives.
-    async fn cut_off_for(&self, number: usize, length: Duration) {
+    async fn isolated_for(&self, number: usize, length: Duration) {
         self.note(format_args!("cut {number} off from all but the client"));
         let others = self.numbers().into_iter().filter(|other| *other != number);
         let others: Vec<_> = others.map(|other| self.node(other).name().clone()).collect();
-        self.state.lock().has_cut_links = true;
+        self.state.lock().has_broken_links = true;
         self.network.cut(&[self.node(number).name().clone()], &others);
         sleep(CLIENT_STAYS_FOR).await;
 

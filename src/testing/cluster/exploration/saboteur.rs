@@ -25,9 +25,10 @@ use tumen_core::wire::stable_hash;
 use super::journal::Journal;
 use super::trail::{Trail, Trails};
 use super::{CLIENT, Exploration, Resource};
+use crate::builder::Builder;
 use crate::builder::simulation::Simulation;
 use crate::error::Result;
-use crate::node::{Builder, Node};
+use crate::node::Node;
 
 /// A site is hit once in so many times, at first. Zero spares it.
 const ODDS: [u64; 6] = [0, 0, 2, 3, 8, 32];

@@ -9,7 +9,7 @@ use tumen_core::entities::effects::is_effect;
 
 use super::cluster::ExploredCluster;
 use super::saboteur::CLOCK_LEAD_MAX_MS;
-use crate::UndeliveredMessage;
+use crate::admin::UndeliveredMessage;
 use crate::error::Result;
 use crate::node::{MessageBacklog, PendingEffect};
 use crate::testing::cluster::CHECK_EVERY;

@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tumen::names::SavedState;
 use tumen::prelude::*;
-use tumen::{Backup, Builder, EffectContext, Myself};
+use tumen::worker::Backup;
+use tumen::{Builder, EffectContext, Myself};
 
 use super::subscriptions::Subscriber;
 use super::wallets::Wallet;

@@ -125,7 +125,7 @@ impl ChildActor {
         let mut steps = CastSteps::default();
         while let Some(message) = casts.next_message() {
             if state.deferred.is_some() || !self.may_run(&mut lease) {
-                casts.free_places();
+                casts.free_slots();
                 Box::pin(self.prepare(state, true)).await?;
                 self.read_lease(&mut lease);
             }
@@ -148,8 +148,7 @@ impl ChildActor {
                 None => {
                     let gate = turn.gate_without_caller(None);
                     let (encoded, mut plain) = casts.begin_next().into_parts();
-                    turn.run_cast(&mut state.host, encoded, plain.as_mut(), gate, || casts.free_places())
-                        .await
+                    turn.run_cast(&mut state.host, encoded, plain.as_mut(), gate, || casts.free_slots()).await
                 }
             };
             let failure = match handled {
@@ -181,7 +180,7 @@ impl ChildActor {
                 lease.share_thread().await;
             }
         }
-        casts.free_places();
+        casts.free_slots();
         Ok(Next::Continue)
     }
 
@@ -261,7 +260,7 @@ impl ChildActor {
         };
         let reply = match handled {
             Ok(reply) => reply,
-            Err(err @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(err.call_error()),
+            Err(err @ (Interrupted::Failed(_) | Interrupted::Rejected)) => Err(err.call_error()),
             Err(err) => {
                 turn.measure(delivery, self.lease_guard.now().since(begun_at));
                 delivery.reply_in_place(Err(err.call_error()));
@@ -298,7 +297,7 @@ impl ChildActor {
             return Err(rejection);
         }
         if !self.may_run(lease) {
-            return Err(self.refusal().unwrap_or(CallError::NotReady));
+            return Err(self.rejection().unwrap_or(CallError::NotReady));
         }
         Ok(())
     }
@@ -315,7 +314,7 @@ impl ChildActor {
     /// rejected here, because its sender would not find out.
     async fn prepare(&self, state: &mut ChildState, is_cast: bool) -> Result<(), Crash> {
         loop {
-            if is_cast && self.refusal().is_some() {
+            if is_cast && self.rejection().is_some() {
                 tokio::select! {
                     biased;
                     () = self.control.supervised.stop_signal().stopping() => state.returns_messages = true,
@@ -345,9 +344,9 @@ impl ChildActor {
     }
 
     /// Reason why no handler may begin on this node now.
-    fn refusal(&self) -> Option<CallError> {
+    fn rejection(&self) -> Option<CallError> {
         if !self.lease_guard.is_open() {
-            return Some(self.lease_guard.refusal());
+            return Some(self.lease_guard.rejection());
         }
         self.lease_guard.restore_pause().blocks_calls().then_some(CallError::NotReady)
     }

@@ -99,7 +99,7 @@ pub(super) async fn make_way(
 async fn preserve(copy_client: &CopyClient, copy: ClusterCopy, time: UnixMillis) -> Result<(), CopyFailure> {
     let Err(err) = copy_client.store.preserve(copy, time).await else { return Ok(()) };
     let is_lasting = match err {
-        CopyFailure::NoPlaceForFormer | CopyFailure::TooLarge { .. } => true,
+        CopyFailure::NoSlotForFormer | CopyFailure::TooLarge { .. } => true,
         CopyFailure::Store(_) => copy_client.store.find_rejection().await.is_some(),
         _ => false,
     };

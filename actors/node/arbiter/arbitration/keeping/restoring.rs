@@ -7,7 +7,7 @@
 //! The read comes before the claim, so a node that can't get the copy leaves the record to one that can. The adoption comes after
 //! the claim, because only the winner may relabel the copy.
 //!
-//! In this file, `survivor` is the lineage whose data this node has. It is `None` for a founder.
+//! In this file, `survivor` is the lineage whose data this node has. It is `None` for a bootstrapping node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +116,7 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
 }
 
 /// Adds two facts to a claim: what the new lineage descends from, and whether this node will adopt the copy. The latter
-/// keeps a later takeover from restoring a copy that this takeover has rejected. A founder's claim also states what was
+/// keeps a later takeover from restoring a copy that this takeover has rejected. A bootstrapping node's claim also states what was
 /// lost with the previous cluster.
 ///
 /// `None`: the copy has become valid since this node decided not to read it, so the takeover has to start again.
@@ -126,7 +126,7 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     fetched: Option<&FetchedCopy>,
     histories: &Histories,
 ) -> Option<Record> {
-    let is_founder = histories.survivor.is_none();
+    let is_bootstrapper = histories.survivor.is_none();
     if claim.copy_status.is_valid && fetched.is_none() {
         return None;
     }
@@ -135,7 +135,8 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     // must not run here.
     let shares_cookie =
         |it: &Record| it.cookies.is_empty() || it.cookies.iter().any(|one| claim.cookies.contains(one));
-    let may_adopt = claim.copy_status.is_valid && (!is_founder || previous_record.is_some_and(shares_cookie));
+    let may_adopt =
+        claim.copy_status.is_valid && (!is_bootstrapper || previous_record.is_some_and(shares_cookie));
     let copy = fetched.and_then(|it| it.copy.as_ref()).filter(|_| may_adopt);
     if copy.is_none() {
         claim.copy_status = CopyStatus::default();
@@ -145,7 +146,7 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     claim.ancestors =
         histories.ancestors(copy.map(|it| (it.holder, claim.copy_status.copy_time.unwrap_or_default())));
 
-    if is_founder {
+    if is_bootstrapper {
         let loss = match (copy, previous_record) {
             (Some(copy), Some(previous_record)) => copy
                 .loss_after(previous_record)

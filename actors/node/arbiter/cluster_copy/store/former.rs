@@ -9,8 +9,8 @@ use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 use tumen_core::time::UnixMillis;
 use tumen_core::wire::stable_hash;
 
-use super::{FetchedCopy, Form, LOG_TARGET, Store};
-use crate::node::arbiter::cluster_copy::places::{CopyFailure, HEAD, Overwrite};
+use super::{FetchedCopy, Form, Store};
+use crate::node::arbiter::cluster_copy::slots::{CopyFailure, HEAD, Overwrite};
 use crate::node::arbiter::cluster_copy::text::{
     Header, UNREADABLE, content_of, id_of, is_former_copy, with_id,
 };
@@ -19,13 +19,15 @@ impl Store {
     /// Saves the copy that was `fetched` in another place. Returns what the caller may then replace.
     pub(crate) async fn set_aside(&self, fetched: FetchedCopy) -> Result<FetchedCopy, CopyFailure> {
         if self.places.for_parts().is_empty() {
-            tracing::warn!(target: LOG_TARGET, "copy of a former cluster is overwritten, because the arbiter has no places for parts");
+            tracing::warn!(
+                "copy of a former cluster is overwritten, because the arbiter has no places for parts"
+            );
             return Ok(fetched);
         }
 
         let fetched = self.join_parts(fetched).await?;
         let text = self.former_text(&fetched).await?;
-        let Some((place, version)) = self.find_place(&fetched, &text).await? else { return Ok(fetched) };
+        let Some((place, version)) = self.find_slot(&fetched, &text).await? else { return Ok(fetched) };
         // Check that the head is unchanged, because a newer head could refer to that place. A writer after this check
         // changes the place's version.
         if self.places.peek(HEAD).await?.map(|it| it.version) != fetched.version {
@@ -43,7 +45,7 @@ impl Store {
         let text = self.encode(&fetched, &Arc::new(copy), time, Form::Whole, Vec::new()).await?.head;
         // Nodes with the same data choose the same id, so they take only one place.
         let text = with_id(&text, stable_hash(content_of(&text).as_bytes()));
-        let Some((place, version)) = self.find_place(&fetched, &text).await? else { return Ok(()) };
+        let Some((place, version)) = self.find_slot(&fetched, &text).await? else { return Ok(()) };
 
         // This fails the commit of a writer that has just put a part into that place.
         if fetched.stored.id.is_some() {
@@ -54,7 +56,7 @@ impl Store {
 
     /// Returns a free place for a previous copy, with its version. Returns `None` if another node or an earlier attempt
     /// has already saved the copy.
-    async fn find_place(
+    async fn find_slot(
         &self,
         fetched: &FetchedCopy,
         text: &str,
@@ -75,18 +77,18 @@ impl Store {
 
         // The serving cluster's copy keeps at least one place.
         if usable.len() < 2 || text.len() > self.len_max {
-            return Err(CopyFailure::NoPlaceForFormer);
+            return Err(CopyFailure::NoSlotForFormer);
         }
         // The parts of an unreadable copy are in `text` itself.
         let in_use = if fetched.copy.is_some() { &fetched.stored.header.parts[..] } else { &[] };
         usable.retain(|(place, _)| in_use.iter().all(|part| part.place != *place));
-        usable.pop().map(Some).ok_or(CopyFailure::NoPlaceForFormer)
+        usable.pop().map(Some).ok_or(CopyFailure::NoSlotForFormer)
     }
 
     async fn write_former(&self, place: usize, version: Option<&str>, text: &str) -> Result<(), CopyFailure> {
         let swap = self.places.overwrite(place, version, text, Overwrite::SettingAside);
         swap.await.inspect_err(|err| self.note_rejection(err))?;
-        tracing::warn!(target: LOG_TARGET, place, "copy of a former cluster set aside, see `tumen cluster former-copies`");
+        tracing::warn!(place, "copy of a former cluster set aside, see `tumen cluster former-copies`");
         Ok(())
     }
 

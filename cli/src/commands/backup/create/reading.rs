@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use tumen::http::shapes::{BackupCut, EndOfRecords, ErrorBody, Gaps, MissingData};
+use tumen::__cli::shapes::{ConsistentSnapshot, EndOfRecords, ErrorBody, Gaps, MissingData};
 use tumen_core::PartitionId;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::wire::stable_hash;
@@ -48,7 +48,8 @@ impl Reader<'_> {
         let client = self.client;
         let without = self.missing.unserved();
         let path = format!("/backup/cuts?without={without}");
-        let taken: BackupCut = client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes(&path, b"")?.value;
+        let taken: ConsistentSnapshot =
+            client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes(&path, b"")?.value;
 
         let write = |target: &Target<'_>| {
             self.bar.set_message(target.name.to_owned());

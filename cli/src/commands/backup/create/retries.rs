@@ -7,7 +7,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use tumen::http::shapes::BackupContents;
+use tumen::__cli::shapes::BackupContents;
 
 use super::contents;
 use crate::commands::backup::missing::{is_unavailable, needs_new_consistent_snapshot};

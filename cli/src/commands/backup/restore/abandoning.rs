@@ -1,6 +1,6 @@
 //! `tumen restore --abandon` and `--accept`: the cluster continues with a part of a backup.
 
-use tumen::http::shapes::RestoreMissing;
+use tumen::__cli::shapes::RestoreMissing;
 use tumen_core::cluster::backup::restore::AWAITED;
 
 use super::unfinished;

@@ -5,8 +5,8 @@ mod report;
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
-use tumen::http::salvage::message_of_key;
-use tumen::http::shapes::{BeginRestore, RestoreStage, UnfinishedRestore};
+use tumen::__cli::salvage::message_of_key;
+use tumen::__cli::shapes::{BeginRestore, RestoreStage, UnfinishedRestore};
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::{WORKER_KIND, split_id};
@@ -154,7 +154,7 @@ impl Found {
 
     fn add_if_own(&mut self, id: &str, line: &[u8]) -> Result<(), CliError> {
         match ExportPart::decode(&read_part(line)?) {
-            Some(ExportPart::Letter { change, .. }) => {
+            Some(ExportPart::SentMessage { change, .. }) => {
                 let stored = ExportPart::messages_in(change);
                 let messages = stored.iter().filter_map(|(.., bytes)| DurableMessage::decode(bytes));
                 let own: Vec<_> = messages.filter(|message| message.from == id || message.to == id).collect();

@@ -23,8 +23,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use tumen::http::lost_rows;
-use tumen::http::shapes::{BeginRestore, SetAside, SetAsideList, UnfinishedRestore};
+use tumen::__cli::lost_rows;
+use tumen::__cli::shapes::{BeginRestore, SetAside, SetAsideList, UnfinishedRestore};
 use tumen_actors::private_files;
 use tumen_actors::replication::offline::{LostRows, RestoreMark};
 use tumen_actors::table::OlderRows;
@@ -107,7 +107,7 @@ pub(crate) fn run(client: &Client, args: &LostRowsArgs, list: SetAsideList) -> R
 
     if let Some(placeholder) = placeholder {
         restore_backup(client, &placeholder, &work_dir.join(BACKUP_DIR), || {
-            mark_restored(client, args, &entries)
+            mark_restored(client, args, &entries);
         })?;
     }
     fs::remove_dir_all(&work_dir).map_err(file_error(&work_dir))?;

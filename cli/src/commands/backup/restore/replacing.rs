@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::{fmt, io};
 
 use serde::Deserialize;
-use tumen::http::shapes::{BackupKind, Cleared, ClusterHealth};
+use tumen::__cli::shapes::{BackupKind, Cleared, ClusterHealth};
 use tumen_core::entities::WORKER_KIND;
 
 use super::scope::{Scope, lasting};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tumen::http::shapes::{BeginRestore, PartitionDetail, Partitions};
+use tumen::__cli::shapes::{BeginRestore, PartitionDetail, Partitions};
 use tumen_core::wire::stable_hash;
 
 use super::{RETRY_DELAY, RestoreArgs};

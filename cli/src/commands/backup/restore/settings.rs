@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use tumen::http::shapes::BackupSettings;
+use tumen::__cli::shapes::BackupSettings;
 
 use crate::commands::backup::archive::Manifest;
 use crate::commands::client::{CliError, Client};

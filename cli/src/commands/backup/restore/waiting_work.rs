@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tumen::http::salvage::part_in;
+use tumen::__cli::salvage::part_in;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
@@ -65,7 +65,7 @@ impl WaitingWork {
                 self.overdue_schedules +=
                     record.reminders().iter().filter(|it| it.due.0 <= now_ms).count() as u64;
             }
-            Some(ExportPart::Letter { change, .. }) => {
+            Some(ExportPart::SentMessage { change, .. }) => {
                 for (location, _, message) in ExportPart::messages_in(change) {
                     if let Some(name) =
                         DurableMessage::decode(&message).and_then(|message| effects::name_of(message.to))

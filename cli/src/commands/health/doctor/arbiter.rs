@@ -1,6 +1,6 @@
 //! Findings about the arbiter. They explain why a cluster pauses, so they come first.
 
-use tumen::http::shapes::{Cluster, ClusterArbiter, HealthReason};
+use tumen::__cli::shapes::{Cluster, ClusterArbiter, HealthReason};
 
 use super::{Finding, NodeConfig};
 use crate::commands::client::{CliError, Client};

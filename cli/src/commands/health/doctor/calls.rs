@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use tumen::http::shapes::RecentCalls;
+use tumen::__cli::shapes::RecentCalls;
 use tumen::supervision::Trouble;
 
 use super::survey::Survey;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tumen::http::shapes::{Cluster, NodeView};
+use tumen::__cli::shapes::{Cluster, NodeView};
 
 use super::survey::Survey;
 use super::{Finding, load};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use tumen::__cli::shapes::UndeliveredMessages;
 use tumen::admin::MessageBacklog;
-use tumen::http::shapes::UndeliveredMessages;
 use tumen_core::entities::effects::is_effect;
 
 use super::Finding;

@@ -2,7 +2,7 @@
 //!
 //! So a new reason needs no code here, and the doctor never finds nothing while health has a reason.
 
-use tumen::http::shapes::HealthReason;
+use tumen::__cli::shapes::HealthReason;
 
 use super::survey::Survey;
 use super::{Finding, arbiter};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
-use tumen::http::shapes::{Cluster, Health, Node, NodeView, NodeViews};
+use tumen::__cli::shapes::{Cluster, Health, Node, NodeView, NodeViews};
 
 use super::{CliError, Client};
 

@@ -1,6 +1,6 @@
 //! Findings and notes about background work: what fails, what is rejected, and what an operator has paused.
 
-use tumen::http::shapes::{Cluster, HealthReason, Jobs, ShardSets};
+use tumen::__cli::shapes::{Cluster, HealthReason, Jobs, ShardSets};
 
 use super::Finding;
 use super::survey::Survey;

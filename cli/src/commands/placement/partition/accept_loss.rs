@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use tumen::http::shapes::{
+use tumen::__cli::shapes::{
     CopyDetail, FoundReplica, LossAccepted, LossPreview, LossReport, LossState, PartitionIds,
 };
 

@@ -22,7 +22,7 @@ impl Holder {
 
         let has_grant = self.lease_end > MonotonicTime::ZERO || !self.pending_grants.is_empty();
         if has_grant {
-            let is_expired = matches!(self.refusal, Some(LeaseDenial::Expired { .. }));
+            let is_expired = matches!(self.rejection, Some(LeaseDenial::Expired { .. }));
             require!(!self.returned, "a boot that has returned its lease keeps no grant");
             require!(!is_expired, "a node keeps no grant once the leader counts its lease as ended");
         }

@@ -7,7 +7,7 @@ fn a_follower_rejects_and_names_the_leader() {
     let mut grantor = Grantor::new(Config::default());
     grantor.handle_not_leading(Some(name("a")));
     let denial = decide(&mut grantor, at(0), &request(boot("b", 1), 1), &snapshot(1, [1, 1], "b", 1));
-    assert_eq!(denial, Decision::Refused(LeaseDenial::NotLeader { leader: Some(name("a")) }));
+    assert_eq!(denial, Decision::Rejected(LeaseDenial::NotLeader { leader: Some(name("a")) }));
     assert!(!grantor.is_lease_over(MonotonicTime::MAX, &boot("b", 1)));
 }
 
@@ -19,7 +19,7 @@ fn a_leader_grants_what_its_acknowledgement_has_left() {
     assert_eq!(decide(&mut grantor, at(100), &request(boot("b", 1), 1), &current), granted);
     assert_eq!(grantor.lease_end(&boot("b", 1)), Some(at(100) + ms(1400) + ms(140)));
     let denial = decide(&mut grantor, at(1500), &request(boot("b", 1), 1), &current);
-    assert_eq!(denial, Decision::Refused(LeaseDenial::NoQuorum));
+    assert_eq!(denial, Decision::Rejected(LeaseDenial::NoQuorum));
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn a_new_leader_assumes_that_every_node_holds_a_lease() {
     grantor.handle_elected(at(0), Term(2));
     grantor.handle_quorum_ack(Term(2), at(10));
     let from_b = request(boot("b", 1), 1);
-    let settling = Decision::Refused(LeaseDenial::NotReady);
+    let settling = Decision::Rejected(LeaseDenial::NotReady);
     assert_eq!(decide(&mut grantor, at(20), &from_b, &known), settling);
     grantor.handle_first_entry_applied(Term(1), snapshot_id(1));
     assert_eq!(decide(&mut grantor, at(21), &from_b, &known), settling, "another term's entry");
@@ -72,7 +72,7 @@ fn only_members_are_leased_and_only_their_boots() {
     let current = snapshot(1, [1, 1], "b", 1);
     for stranger in [boot("b", 2), boot("z", 1)] {
         let denial = decide(&mut grantor, at(1), &request(stranger, 1), &current);
-        assert_eq!(denial, Decision::Refused(LeaseDenial::NotMember));
+        assert_eq!(denial, Decision::Rejected(LeaseDenial::NotMember));
     }
 }
 
@@ -86,7 +86,7 @@ fn a_node_with_an_expired_lease_waits_until_the_snapshot_is_committed_and_applie
     assert_eq!(grantor.approve_proposal(at(1649), &before, &after), Err(held));
     grantor.approve_proposal(at(1650), &before, &after).unwrap();
     grantor.handle_quorum_ack(Term(1), at(1660));
-    let ended = Decision::Refused(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
+    let ended = Decision::Rejected(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
     assert_eq!(decide(&mut grantor, at(1670), &request(boot("b", 1), 1), &before), ended, "not known");
     assert!(matches!(
         decide(&mut grantor, at(1670), &request(boot("a", 1), 1), &before),
@@ -110,7 +110,7 @@ fn a_failed_proposal_lets_nodes_with_expired_leases_renew_them() {
     grantor.handle_quorum_ack(Term(1), at(1660));
     // Only the second proposal is known to have failed. The first may still be committed.
     grantor.handle_proposal_failed(second);
-    let ended = Decision::Refused(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
+    let ended = Decision::Rejected(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
     assert_eq!(decide(&mut grantor, at(1670), &request(boot("b", 1), 1), &before), ended);
     grantor.handle_proposal_failed(first);
     assert!(matches!(
@@ -186,7 +186,7 @@ fn a_returned_lease_or_a_proven_crash_ends_the_lease() {
     assert!(grantor.handle_request(at(1), &returning, Some(&current)).releases_changed);
     assert!(!grantor.handle_request(at(2), &returning, Some(&current)).releases_changed);
     assert!(grantor.allows_new_epoch(at(2), &boot("b", 1), PARTITION, Epoch(1)));
-    let ended = Decision::Refused(LeaseDenial::Expired { after: None });
+    let ended = Decision::Rejected(LeaseDenial::Expired { after: None });
     assert_eq!(decide(&mut grantor, at(3), &from_b, &current), ended);
     grantor.handle_crash_proof(boot("a", 1));
     assert_eq!(decide(&mut grantor, at(4), &request(boot("a", 1), 1), &current), ended);
@@ -207,7 +207,7 @@ fn a_live_node_that_counted_as_crashed_gets_a_lease_once_it_applied_the_snapshot
     assert!(grantor.approve_proposal(at(1), &current, &deposed).is_ok());
     grantor.handle_alive(&boot("b", 1));
     assert!(!grantor.is_lease_over(at(2), &boot("b", 1)), "it may hold what it was granted");
-    let first = Decision::Refused(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
+    let first = Decision::Rejected(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
     assert_eq!(decide(&mut grantor, at(3), &from_b(1), &deposed), first);
     assert!(matches!(decide(&mut grantor, at(4), &from_b(2), &deposed), Decision::Granted { .. }));
 }
@@ -264,7 +264,7 @@ fn a_removed_member_waits_for_the_outcome_too() {
     let mut lost = snapshot(2, [1, 1], "a", 1);
     lost.members[1].status = Status::Lost;
     grantor.approve_proposal(at(1), &current, &lost).unwrap();
-    let ended = Decision::Refused(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
+    let ended = Decision::Rejected(LeaseDenial::Expired { after: Some(snapshot_id(2)) });
     assert_eq!(decide(&mut grantor, at(2), &request(boot("b", 1), 1), &current), ended);
     assert!(matches!(
         decide(&mut grantor, at(2), &request(boot("a", 1), 1), &current),

@@ -127,7 +127,7 @@ fn a_holder_renews_at_a_third_and_hurries_when_it_runs_short() {
     assert_eq!(holder.wake_at(), at(1050), "less than half is left");
     let refused_for = sent_request(&holder.handle_wake(at(1050)));
     holder.handle_reply(at(1060), rejection_reply(&refused_for, LeaseDenial::NoQuorum));
-    assert_eq!(holder.refusal(), Some(&LeaseDenial::NoQuorum));
+    assert_eq!(holder.rejection(), Some(&LeaseDenial::NoQuorum));
     assert_eq!(holder.wake_at(), at(1100));
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster::deploys::kinds::{KindIdTable, KnownKinds, UnknownKindIds};
-use crate::cluster::membership::member::{Member, NodeInfo};
+use crate::cluster::membership::member::Member;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::GroupId;
 
@@ -17,11 +17,6 @@ pub(crate) struct KindRecords {
 impl KindRecords {
     pub(crate) const fn new(kinds: Arc<KnownKinds>) -> Self {
         Self { kinds: Some(kinds) }
-    }
-
-    /// Returns whether a node maps the kind ids in the cluster's data to the right kinds.
-    pub(crate) fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
-        self.kinds.as_ref().is_none_or(|kinds| kinds.admits(snapshot, node))
     }
 
     /// Returns whether a snapshot is missing a fact that [`Self::record`] adds.

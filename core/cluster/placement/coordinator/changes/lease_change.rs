@@ -1,29 +1,24 @@
 //! Decides which [lease setting](Setting) each snapshot records.
 //!
 //! The lease duration comes from an operator's request, else from a restart of all members with another lease, else
-//! from the [`Tuner`]. Nothing changes while a node without [`Feature::LeaseSetting`] takes part, because such a node
-//! can't adopt a new duration.
+//! from the [`Tuner`].
 
 use std::time::Duration;
 
 use crate::cluster::configuration::settings::InvalidSetting;
 use crate::cluster::consensus::control::BootstrapRecord;
-use crate::cluster::consensus::lease::{Config, FORMER_DEFAULT, Grantor, Origin, Setting, SnapshotId, Tuner};
-use crate::cluster::feature::Feature;
-use crate::cluster::membership::member::{Member, NodeInfo};
-use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::consensus::lease::{Config, DEFAULT_LENGTH, Grantor, Origin, Setting, SnapshotId, Tuner};
+use crate::cluster::membership::member::Member;
 use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::placement::snapshot::Snapshot;
-use crate::ids::{Generation, NodeBoot, NodeName};
+use crate::ids::{Generation, NodeBoot};
 use crate::time::MonotonicTime;
 
 /// The longest lease that an operator can request.
 const REQUESTED_MAX: Duration = Duration::from_secs(60);
 /// If the previous leases are longer than this, a request completes without waiting for them to expire.
 const AWAITED_MAX: Duration = Duration::from_secs(5);
-/// Time within which nodes with an older version close the sessions that they opened with a previous lease setting.
-const SESSIONS_END_WITHIN: Duration = Duration::from_secs(1);
 
 /// The leader's state for changing the lease duration.
 #[derive(Debug, Default)]
@@ -35,7 +30,6 @@ pub(crate) struct LeaseChange {
     present: Option<Setting>,
     /// The first snapshot in which this node saw the current setting.
     since: SnapshotId,
-    admits_older_at: MonotonicTime,
     /// The initial setting of a new side of a split cluster, if this node bootstraps that side.
     previous: Option<Setting>,
 }
@@ -79,28 +73,20 @@ impl LeaseChange {
         if before != Some(setting) {
             self.since = snapshot.into();
         }
-        if before.map_or(self.config.length, Setting::of_older_nodes) != setting.of_older_nodes() {
-            self.admits_older_at = now + SESSIONS_END_WITHIN;
-        }
         if before.is_some_and(|before| before.origin != setting.origin) {
             self.tuner = Tuner::new(now);
         }
     }
 
-    /// A node needs a lease of this length. For a node that serves no partitions, the need is capped at the default of
-    /// earlier versions, so that it can't slow failovers further.
+    /// A node needs a lease of this length. For a node that serves no partitions, the need is capped at the default
+    /// length, so that it can't slow failovers further.
     pub(crate) fn handle_need(&mut self, snapshot: Option<&Snapshot>, from: &NodeBoot, need: Duration) {
         let serves = snapshot.is_some_and(|it| it.servers().any(|member| *member.name() == from.node));
-        self.tuner.handle_need(if serves { need } else { need.min(FORMER_DEFAULT) });
+        self.tuner.handle_need(if serves { need } else { need.min(DEFAULT_LENGTH) });
     }
 
     /// Accepts an operator's request. `None` lets the cluster choose.
-    pub(crate) fn request(
-        &mut self,
-        length: Option<Duration>,
-        snapshot: &Snapshot,
-        nodes: &KnownNodes,
-    ) -> Result<(), AskError> {
+    pub(crate) fn request(&mut self, length: Option<Duration>) -> Result<(), AskError> {
         let shortest = self.config.election_timeout_max * 2;
         if let Some(length) = length.filter(|length| !(shortest..=REQUESTED_MAX).contains(length)) {
             let reason =
@@ -112,7 +98,6 @@ impl LeaseChange {
             }
             .into());
         }
-        check_versions(snapshot, nodes)?;
         let requested = length.map_or(Requested::Automatic, Requested::Length);
         if *self.requested.get_or_insert(requested) == requested {
             Ok(())
@@ -121,77 +106,45 @@ impl LeaseChange {
         }
     }
 
-    /// Returns the result of the request, once. Call this only while no snapshot is being committed.
-    pub(crate) fn take_outcome(
-        &mut self,
-        snapshot: &Snapshot,
-        nodes: &KnownNodes,
-    ) -> Option<Result<(), AskError>> {
-        let setting = self.present?;
-        let outcome = if self.requested?.has_begun(setting) {
-            let is_done =
-                !setting.is_changing() || (setting.length == setting.target && setting.bound > AWAITED_MAX);
-            (is_done && nodes.all_applied(snapshot, self.since)).then_some(Ok(()))?
-        } else {
-            Err(check_versions(snapshot, nodes).err()?)
-        };
-        self.requested = None;
-        Some(outcome)
-    }
-
-    /// Returns whether a node may become a member now.
-    pub(crate) fn admits(&self, now: MonotonicTime, node: &NodeInfo) -> bool {
-        now >= self.admits_older_at || node.has(Feature::LeaseSetting)
+    /// Returns true once, when the request is complete. Call this only while no snapshot is being committed.
+    pub(crate) fn take_completed(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) -> bool {
+        let (Some(setting), Some(requested)) = (self.present, self.requested) else { return false };
+        let is_done =
+            !setting.is_changing() || (setting.length == setting.target && setting.bound > AWAITED_MAX);
+        let is_complete = requested.has_begun(setting) && is_done && nodes.all_applied(snapshot, self.since);
+        if is_complete {
+            self.requested = None;
+        }
+        is_complete
     }
 
     /// Records the lease setting in the members of a cluster's first snapshot.
     pub(crate) fn record_first(&self, bootstrap: &BootstrapRecord, members: &mut [Member]) {
         let started_with = longest_own_lease(members);
-        let inherited = Setting::new(Origin::Inherited, self.config.length);
         let setting = if let Some(previous) = self.previous
             && bootstrap.generation != Generation::ZERO
         {
             previous
-        } else if !all_follow(members) {
-            inherited
         } else if let Some(length) = started_with {
             Setting { started_with, ..Setting::new(Origin::Set, length) }
-        } else if self.config.length != FORMER_DEFAULT.max(self.config.election_timeout_max * 2)
-            || members.iter().any(|it| it.info.shows(Mark::FoundsOldFormat))
-        {
-            inherited
+        } else if self.config.length != DEFAULT_LENGTH.max(self.config.election_timeout_max * 2) {
+            Setting::new(Origin::Inherited, self.config.length)
         } else {
             Setting::new(Origin::Automatic, Tuner::shortest(&self.config, members.len()))
         };
         setting.record_in(members);
     }
 
-    /// Returns the setting of the snapshot that follows `previous` with these members.
-    pub(crate) fn next(
-        &mut self,
-        now: MonotonicTime,
-        grantor: &Grantor,
-        previous: &Snapshot,
-        members: &[Member],
-        nodes: &KnownNodes,
-    ) -> Setting {
+    /// Returns the setting of the next snapshot, which has these members.
+    pub(crate) fn next(&mut self, now: MonotonicTime, grantor: &Grantor, members: &[Member]) -> Setting {
         let present = grantor.setting();
-        let begun = self.first_step(now, present, members);
-        if begun.is_none() && !present.is_changing() {
+        if let Some(first_step) = self.first_step(now, present, members) {
+            return first_step;
+        }
+        if !present.is_changing() {
             return present;
         }
-        if !all_follow(members) || check_versions(previous, nodes).is_err() {
-            return present;
-        }
-        // A voter that is rolled back to an older version must be rejected before leases become longer than that
-        // version would wait for them.
-        let outlasts_older = present.target > Setting::new(present.origin, present.length).of_older_nodes();
-        let may_complete = !outlasts_older || nodes.all_applied(previous, self.since);
-        match begun {
-            Some(first_step) => first_step,
-            None if may_complete => grantor.next_step(now).unwrap_or(present),
-            None => present,
-        }
+        grantor.next_step(now).unwrap_or(present)
     }
 
     /// Returns the first step of a change, if one is wanted.
@@ -216,21 +169,6 @@ impl LeaseChange {
         };
         Some(Setting { started_with: longest_own_lease(members), ..begun })
     }
-}
-
-fn all_follow(members: &[Member]) -> bool {
-    members.iter().all(|member| member.info.has(Feature::LeaseSetting))
-}
-
-/// Checks that every member, and every node that is about to join, runs a version that supports lease changes.
-fn check_versions(snapshot: &Snapshot, nodes: &KnownNodes) -> Result<(), AskError> {
-    let all =
-        snapshot.members.iter().map(|member| &member.info).chain(nodes.present().map(|seen| &seen.info));
-    let mut older: Vec<NodeName> =
-        all.filter(|it| !it.has(Feature::LeaseSetting)).map(|it| it.name().clone()).collect();
-    older.sort();
-    older.dedup();
-    if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older)) }
 }
 
 fn own_leases(members: &[Member]) -> impl Iterator<Item = Option<Duration>> {

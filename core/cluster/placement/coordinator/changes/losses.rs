@@ -43,7 +43,7 @@ pub enum LossOutcome {
     /// The loss is accepted and committed.
     Accepted(AcceptLossOutcome),
     /// The request was rejected. No data was abandoned.
-    Refused(AskError),
+    Rejected(AskError),
     /// The snapshot was proposed, and its outcome is unknown.
     Unknown,
 }
@@ -94,8 +94,8 @@ impl PendingLosses {
         self.finished.push((partition, outcome));
     }
 
-    fn refuse(&mut self, partition: PartitionId, err: AskError) {
-        self.finish(partition, LossOutcome::Refused(err));
+    fn reject(&mut self, partition: PartitionId, err: AskError) {
+        self.finish(partition, LossOutcome::Rejected(err));
     }
 
     pub(crate) fn begin(
@@ -163,7 +163,7 @@ impl PendingLosses {
 
         match checked {
             Ok(standing) => loss.remaining = Some(standing),
-            Err(err) => self.refuse(partition, err),
+            Err(err) => self.reject(partition, err),
         }
     }
 
@@ -181,7 +181,7 @@ impl PendingLosses {
         let (partition, remaining) = self.next_released(now.moment, grantor)?;
         let survivors = remaining.best_survivors();
         let Some(next) = draft_loss(now, term, leader, snapshot, partition, remaining, &survivors) else {
-            self.refuse(partition, AskError::Overtaken(partition));
+            self.reject(partition, AskError::Overtaken(partition));
             return None;
         };
 
@@ -258,7 +258,7 @@ impl PendingLosses {
             (proposed != Some(*partition)).then_some((*partition, reason))
         };
         let old: Vec<(PartitionId, AskError)> = self.pending.iter().filter_map(old).collect();
-        old.into_iter().for_each(|(partition, reason)| self.refuse(partition, reason));
+        old.into_iter().for_each(|(partition, reason)| self.reject(partition, reason));
     }
 }
 

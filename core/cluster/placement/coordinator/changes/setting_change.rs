@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::lease::SnapshotId;
-use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::member::Member;
 use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
@@ -119,10 +118,6 @@ impl SettingChange {
         snapshot: &Arc<Snapshot>,
     ) -> Result<bool, AskError> {
         setting.validate()?;
-        let older = snapshot.members_before(Release::V0_1_1);
-        if !older.is_empty() {
-            return Err(AskError::OlderNodes(older));
-        }
         if self.stage.is_some() {
             return Err(AskError::SettingChanging);
         }

@@ -47,13 +47,13 @@ pub(crate) struct Situation<'a> {
 
 impl VersionRaise {
     /// Records the version on the members of a cluster's first snapshot.
-    pub(crate) fn record_first(bootstrap: &BootstrapRecord, has_tables: bool, members: &mut [Member]) {
+    pub(crate) fn record_first(bootstrap: &BootstrapRecord, members: &mut [Member]) {
         // A side of a split, or a cluster with an arbiter, may continue one that an operator still wants to roll back.
         let may_continue = bootstrap.generation != Generation::ZERO
             || members.iter().any(|member| member.info.shows(Mark::Arbiter));
         let waits = may_continue && members.iter().any(|member| waits_for_operator(&member.info));
 
-        if has_tables && !waits && members.iter().all(|member| is_current(&member.info)) {
+        if !waits && members.iter().all(|member| is_current(&member.info)) {
             ClusterVersion::CURRENT.record_in(members);
         }
     }
@@ -99,7 +99,7 @@ impl VersionRaise {
     }
 
     /// Returns whether the raise should begin.
-    pub(crate) fn is_wanted(&self, now: Situation<'_>) -> bool {
+    fn is_wanted(&self, now: Situation<'_>) -> bool {
         let Situation { snapshot, configuration, nodes, .. } = now;
         if snapshot.is_at(Release::CURRENT) || !older_nodes(snapshot, nodes).is_empty() {
             return false;
@@ -131,8 +131,7 @@ impl VersionRaise {
         }
 
         if !version.is_raising() {
-            let begins = now.snapshot.has_tables() && self.is_wanted(now);
-            return if begins { version.raising() } else { version };
+            return if self.is_wanted(now) { version.raising() } else { version };
         }
         let is_done = self.is_known_to_all(now) && !has_old_default_mode(now) && !now.is_changing_setting;
         if is_done { ClusterVersion::CURRENT } else { version }
@@ -148,10 +147,8 @@ fn is_current(node: &NodeInfo) -> bool {
     node.release() >= Release::CURRENT
 }
 
-/// A node that asks for the old format wants older nodes to be able to join.
 fn waits_for_operator(node: &NodeInfo) -> bool {
-    node.shows(Mark::FoundsOldFormat)
-        || node.facts().is_some_and(|facts| facts.upgrade == UpgradePolicy::Manual)
+    node.facts().is_some_and(|facts| facts.upgrade == UpgradePolicy::Manual)
 }
 
 /// Returns the members, including stopped ones, and the connected nodes that run an older release.

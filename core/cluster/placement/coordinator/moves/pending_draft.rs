@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use crate::SortedMap;
 use crate::cluster::consensus::lease::{Grantor, Release};
-use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::placement::coordinator::Action;
 use crate::cluster::placement::coordinator::changes::losses::PendingLosses;
@@ -57,11 +56,8 @@ impl PendingDraft {
         within: Duration,
     ) -> Self {
         let unreleased = still_serving(now, grantor, draft.handovers(snapshot));
-        let knows_urgency = |it: &Handover| {
-            snapshot.member(it.from.node.as_str()).is_some_and(|from| from.info.has(Feature::OptionalMoves))
-        };
         let optional = primaries.optional_moves(&draft, snapshot);
-        let optional = optional.into_iter().filter(knows_urgency).map(|it| it.partition).collect_set();
+        let optional = optional.into_iter().map(|it| it.partition).collect_set();
         Self { draft, unreleased, optional, interim_at: None, requested_at: now, deadline: now + within }
     }
 

@@ -13,7 +13,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::member::Member;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::replication::replica_set::ReplicaId;
@@ -60,16 +59,8 @@ impl Lagging {
         }
 
         // `None`: the member lags everywhere.
-        let nothing = BTreeSet::new();
         let serving: BTreeMap<_, _> = (members.iter().filter(|member| member.status.may_serve()))
-            .map(|member| {
-                let lagging = if member.info.release() >= Release::V0_1_2 {
-                    reports.get(member.id())
-                } else {
-                    Some(&nothing)
-                };
-                (member.name(), (member.id(), lagging))
-            })
+            .map(|member| (member.name(), (member.id(), reports.get(member.id()))))
             .collect_map();
 
         for group in &mut promotable.to_mut().groups {
@@ -92,10 +83,7 @@ impl Lagging {
     /// Returns whether a replica lags on one of these members that may serve.
     pub(crate) fn any_lags(&self, members: &[Member]) -> bool {
         let Some(reports) = &self.reports else { return false };
-        let lags = |member: &Member| match reports.get(member.id()) {
-            Some(lagging) => !lagging.is_empty(),
-            None => member.info.release() >= Release::V0_1_2,
-        };
+        let lags = |member: &Member| reports.get(member.id()).is_none_or(|lagging| !lagging.is_empty());
         members.iter().any(|member| member.status.may_serve() && lags(member))
     }
 }

@@ -22,15 +22,10 @@ use crate::sorting::SharedSort;
 /// Returns the number of replicas that a group should have with these members.
 pub(crate) fn wanted_replicas(
     departures: &DepartureTracker,
-    snapshot: &Snapshot,
     group: GroupId,
     spec: &GroupSpec,
     members: &[Member],
 ) -> u32 {
-    // Before the format switch, a write quorum could never shrink again, so the configured number applies.
-    if !snapshot.has_tables() {
-        return spec.replication;
-    }
     let hands_over = departures.handover_filter(members);
     let holders = members.iter().filter(|member| member.info.weight > 0 && !hands_over(member));
     directory_replicas::wanted(group, spec, holders.count())
@@ -98,7 +93,7 @@ pub(crate) fn without_directories<'a>(
     spec: &GroupSpec,
     members: &'a [Member],
 ) -> Vec<&'a NodeName> {
-    if !directory_replicas::follow_voters(group.id, spec, members) {
+    if !directory_replicas::follow_voters(group.id, spec) {
         return Vec::new();
     }
 
@@ -155,8 +150,7 @@ pub(crate) fn replace_replicas(
 
     for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
         // Only a rebalance adds replicas.
-        spec.replication =
-            wanted_replicas(departures, snapshot, group.id, spec, members).min(spec.replication);
+        spec.replication = wanted_replicas(departures, group.id, spec, members).min(spec.replication);
 
         let without_vote = without_directories(departures, voters, snapshot, group, spec, members);
         let mut left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));

@@ -111,7 +111,7 @@ impl Strategies {
             }
 
             draft.specs[at].replication =
-                wanted_replicas(departures, snapshot, group.id, &draft.specs[at], &draft.members);
+                wanted_replicas(departures, group.id, &draft.specs[at], &draft.members);
             let spec = &draft.specs[at];
             let mut nodes = candidates(departures, group.id, spec, &draft.members, Some(&previous));
             let left_out = without_directories(departures, voters, snapshot, group, spec, &draft.members);

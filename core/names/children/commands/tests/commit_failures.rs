@@ -2,25 +2,21 @@
 
 use super::super::*;
 use crate::ids::{Boot, GroupId, NodeName};
-use crate::names::children::specification::Specification;
 use crate::names::registry::claim::ActorAddress;
-use crate::supervision::Restart;
-use std::sync::Arc;
 
 fn node(n: u64) -> NodeBoot {
     NodeBoot::new(NodeName::new(&format!("node-{n}")).unwrap(), Boot(n))
 }
 
-fn facts(nodes: &[u64], leaving: Option<u64>) -> Vec<MemberFacts> {
+fn facts(nodes: &[u64]) -> Vec<MemberFacts> {
     let facts = nodes.iter().map(|n| MemberFacts {
         node: node(*n),
         weight: 100,
         kinds: vec![Kind::new("echo").unwrap()],
         traits: Default::default(),
-        moves_children: false,
         unbalanced_kinds: Vec::new(),
         serves: true,
-        accepts_children: leaving != Some(*n),
+        accepts_children: true,
     });
     facts.collect()
 }
@@ -58,7 +54,7 @@ fn a_change_that_was_not_logged_is_retried_after_a_pause() {
     directory.apply(&Change::Claimed { name, holder, value: Bytes::new() });
     let mut commands = commands(&directory);
     let gone = Change::NodeRemoved { node: node(2) };
-    let actions = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 3], None));
+    let actions = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 3]));
     assert_eq!(commits(&actions), std::slice::from_ref(&gone));
 
     commands.handle_commit_failed(at(2), &gone);
@@ -66,23 +62,4 @@ fn a_change_that_was_not_logged_is_retried_after_a_pause() {
     assert_eq!((commits(&actions), wake(&actions)), (vec![], Some(at(22))));
     assert_eq!(commits(&commands.handle_tick(at(21), &directory)), []);
     assert_eq!(commits(&commands.handle_tick(at(22), &directory)), [gone]);
-}
-
-#[test]
-fn a_move_away_from_a_leaving_node_that_was_not_logged_is_retried() {
-    let mut directory = Directory::default().indexed();
-    let name = Name::new("one").unwrap();
-    let spec = Arc::new(Specification::new(Kind::new("echo").unwrap(), Bytes::new(), Restart::Permanent));
-    directory.apply(&Change::ChildAdded { name: name.clone(), spec, value: Bytes::new() });
-    directory.apply(&Change::Assigned { name: name.clone(), claim_number: FencingToken(1), node: node(2) });
-    let claim_number = FencingToken(2);
-    directory.apply(&Change::Started { name: name.clone(), claim_number, actor: 1 });
-    let mut commands = commands(&directory);
-    let stopping = Change::Stopping { name, claim_number, moves: true };
-    let actions = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 2], Some(2)));
-    assert_eq!(commits(&actions), std::slice::from_ref(&stopping));
-    commands.handle_commit_failed(at(2), &stopping);
-    let actions = commands.handle_tick(at(2), &directory);
-    assert_eq!((commits(&actions), wake(&actions)), (vec![], Some(at(22))));
-    assert_eq!(commits(&commands.handle_tick(at(22), &directory)), [stopping]);
 }

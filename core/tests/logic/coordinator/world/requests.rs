@@ -68,20 +68,6 @@ impl World {
         (coordinator.is_changing_setting(), coordinator.take_setting_failure())
     }
 
-    /// Requests the switch of formats from the leader.
-    pub(crate) fn upgrade(&mut self) -> Result<(), AskError> {
-        let now = self.clock();
-        let leader = self.leader.clone().ok_or(AskError::NotLeader { leader: None })?;
-        let actions = self.nodes.get_mut(&leader).unwrap().coordinator.handle_upgrade_request(now)?;
-        self.run(&leader, actions);
-        Ok(())
-    }
-
-    /// The leader's answer to that request.
-    pub(crate) fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
-        self.nodes[self.leader.as_ref()?].coordinator.upgrade_outcome()
-    }
-
     /// An operator drains a node. An invalid request has no effect.
     pub(crate) fn drain(&mut self, node: usize, leave: bool) {
         self.apply_node_order(drains::drain(

@@ -98,6 +98,7 @@ impl World {
             let primary = self.primary.as_mut().unwrap();
             let actions = primary.commands.handle_tick(now, &primary.committed);
             self.perform(actions, false);
+            self.move_from_leaving_node();
             self.check()?;
             if round % 40 == 39 && self.check_complete().is_ok() {
                 return Ok(());

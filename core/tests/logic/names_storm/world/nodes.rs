@@ -186,7 +186,6 @@ impl World {
             weight: 100,
             kinds: vec![kind()],
             traits: Default::default(),
-            moves_children: false,
             unbalanced_kinds: Vec::new(),
             serves: *serves,
             accepts_children: *serves && !leaves(snapshot, node),

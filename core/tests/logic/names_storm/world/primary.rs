@@ -5,6 +5,7 @@ use rand::RngExt;
 use tumen_core::ids::Version;
 use tumen_core::names::children::commands::{self, StartCommands};
 use tumen_core::names::children::placement_registry::PlacementRegistry;
+use tumen_core::names::children::planner::MoveOrder;
 use tumen_core::names::registry::claim::Reason;
 use tumen_core::names::registry::directory::{Change, Directory};
 
@@ -107,11 +108,27 @@ impl World {
         let primary = self.primary.as_mut().unwrap();
         let actions = primary.commands.handle_tick(now, &primary.committed);
         self.perform(actions, false);
+        self.move_from_leaving_node();
         let at = self.pick();
         if !self.nodes[at].frozen {
             let actions = self.nodes[at].children.handle_tick();
             self.perform_node_actions(at, actions);
         }
+    }
+
+    /// Orders the moves that the mover of a leaving node would order.
+    pub(super) fn move_from_leaving_node(&mut self) {
+        let members = self.members(self.snapshots.len() - 1);
+        let primary = self.primary.as_mut().unwrap();
+        let mut actions = Vec::new();
+        for member in members.iter().filter(|it| it.serves && !it.accepts_children) {
+            for name in primary.committed.on_node(&member.node) {
+                let number = primary.committed.get(name).unwrap().number;
+                let order = MoveOrder { name: name.clone(), number, to: None };
+                actions.extend(primary.commands.handle_move(&primary.committed, order));
+            }
+        }
+        self.perform(actions, false);
     }
 
     pub(super) fn perform(&mut self, actions: Vec<commands::Action>, previous: bool) {

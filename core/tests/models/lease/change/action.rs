@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::consensus::lease::{AUTOMATIC_MIN, FORMER_DEFAULT, Origin};
+use tumen_core::cluster::consensus::lease::{AUTOMATIC_MIN, DEFAULT_LENGTH, Origin};
 
 use super::world::{SERVERS, VOTERS};
 
 pub const SHORT: Duration = AUTOMATIC_MIN;
-pub const MEDIUM: Duration = FORMER_DEFAULT;
+pub const MEDIUM: Duration = DEFAULT_LENGTH;
 pub const LONG: Duration = Duration::from_secs(4);
 
 /// The servers' clocks, for [`Action::Wait`].
@@ -32,6 +32,8 @@ pub enum Action {
         candidate: usize,
         voter: usize,
     },
+    /// The vote for this candidate has no report, like that of a node of 0.1.14 that has just started.
+    OmitReport(usize),
     /// The vote reaches the candidate.
     Win(usize),
     /// The leader's first entry is committed and applied, with or without the pending proposal before it.
@@ -53,15 +55,10 @@ pub enum Action {
     },
     ProposeSecondStep,
     ProposeMove,
-    /// Proposes that an older member joins, or that it leaves.
-    ProposeMembers,
     Commit,
     /// The voter applies all committed snapshots.
     Apply(usize),
-    Restart {
-        voter: usize,
-        is_older: bool,
-    },
+    Restart(usize),
     RestartCoordinator,
     /// The server applies the newest snapshot.
     Learn(usize),
@@ -83,7 +80,7 @@ pub enum Action {
 /// Every action, with a choice of waits and lengths.
 pub fn all() -> Vec<Action> {
     let mut all = FAILOVER.to_vec();
-    all.extend([Action::ProposeSecondStep, Action::ProposeMembers, Action::RestartCoordinator]);
+    all.extend([Action::ProposeSecondStep, Action::RestartCoordinator]);
     all.extend([300, 1700].map(|millis| Action::Wait { millis, slow: SERVER_CLOCKS }));
     for origin in [Origin::Automatic, Origin::Set] {
         all.extend([SHORT, MEDIUM, LONG].map(|target| Action::ProposeFirstStep { origin, target }));
@@ -94,7 +91,7 @@ pub fn all() -> Vec<Action> {
         );
         all.push(Action::Wait { millis: 500, slow: !(1 << at) });
         all.extend([false, true].map(|keeps| Action::FirstEntry { leader: at, keeps }));
-        all.extend([false, true].map(|is_older| Action::Restart { voter: at, is_older }));
+        all.extend([Action::Restart(at), Action::OmitReport(at)]);
         for voter in (0..VOTERS).filter(|voter| *voter != at) {
             all.extend([Action::Vote { candidate: at, voter }, Action::Confirm { leader: at, voter }]);
         }
@@ -148,9 +145,5 @@ pub fn complete(leader: usize) -> Vec<Action> {
 }
 
 pub fn restart(voter: usize) -> Vec<Action> {
-    vec![Action::Restart { voter, is_older: false }]
-}
-
-pub fn roll_back(voter: usize) -> Vec<Action> {
-    vec![Action::Restart { voter, is_older: true }]
+    vec![Action::Restart(voter)]
 }

@@ -47,14 +47,6 @@ pub enum Mutant {
     ReusesContact,
     /// A vote without a report doesn't affect the wait.
     SkipsMissingReport,
-    /// A voter reports its contact with an older leader like any other.
-    TrustsOlderLeader,
-    /// A restarted voter assumes that its last leader wasn't an older one.
-    TrustsLeaderBeforeRestart,
-    /// The full wait covers the bound, but not the lease of older nodes.
-    WaitsInFullForBound,
-    /// The change from an automatic lease to a set one forgets the lease of older nodes.
-    ForgetsOlderLease,
 }
 
 impl Mutant {
@@ -68,7 +60,6 @@ impl Mutant {
             Self::ForgetsInterruptedChange => {
                 Setting { bound: present.length, ..present }.begin(origin, target)
             }
-            Self::ForgetsOlderLease => Setting { origin, ..present }.begin(origin, target),
             _ => begun,
         }
     }
@@ -101,7 +92,6 @@ impl Mutant {
         let contact = leader.contacts.take_last_contact(term);
         match self {
             Self::IgnoresDrift => contact.map(|contact| contact - leader.grantor.setting().bound / 10),
-            Self::WaitsInFullForBound => contact.or(Some(leader.now)),
             _ => contact,
         }
     }

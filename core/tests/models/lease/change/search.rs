@@ -118,12 +118,12 @@ impl Search {
             }
             Kind::SecondStep => action::complete(leader),
             Kind::Failover => [FAILOVER.to_vec(), vec![Action::Apply(leader)]].concat(),
-            Kind::Members => action::commit(leader, Action::ProposeMembers),
             Kind::Restart => action::restart(any),
-            Kind::Version => match world.voters.iter().position(|voter| voter.is_older) {
-                Some(older) => action::restart(older),
-                None => [action::roll_back(any), action::elect(any, other_than(any))].concat(),
-            },
+            Kind::SilentElection => {
+                let mut election = action::elect(any, other_than(any));
+                election.insert(2, Action::OmitReport(any));
+                election
+            }
             Kind::Any => self.actions.sample(rng, 4).copied().collect(),
         }
     }
@@ -140,23 +140,21 @@ enum Kind {
     FirstStep,
     SecondStep,
     Failover,
-    Members,
     Restart,
-    /// A voter is rolled back and stands for election, or is upgraded again.
-    Version,
+    /// The deciding vote has no report.
+    SilentElection,
     Any,
 }
 
 /// The kinds that every walk has.
 const USUAL_KINDS: [Kind; 5] = [Kind::Wait, Kind::Election, Kind::Grant, Kind::FirstStep, Kind::SecondStep];
 /// The kinds that a walk may add.
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 7] = [
     Kind::Election,
     Kind::Grant,
     Kind::StaleGrant,
     Kind::Failover,
-    Kind::Members,
     Kind::Restart,
-    Kind::Version,
+    Kind::SilentElection,
     Kind::Any,
 ];

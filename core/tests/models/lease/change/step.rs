@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::consensus::lease::{
-    Action as HolderAction, Config, Contacts, FORMER_DEFAULT, Grantor, Setting,
-};
+use tumen_core::cluster::consensus::lease::{Action as HolderAction, Config, Contacts, Grantor, Setting};
 use tumen_core::{MonotonicTime, check};
 
 use super::action::{Action, SERVER_CLOCKS};
@@ -28,6 +26,11 @@ impl World {
             }
             Action::Stand(at) => self.stand(at)?,
             Action::Vote { candidate, voter } => self.vote(candidate, voter)?,
+            Action::OmitReport(at) => {
+                let candidate = &mut self.voters[at];
+                require(matches!(candidate.role, Role::Chosen { silence: Some(_) }))?;
+                candidate.role = Role::Chosen { silence: None };
+            }
             Action::Win(at) => {
                 let candidate = &mut self.voters[at];
                 let Role::Chosen { silence } = candidate.role else { return None };
@@ -61,7 +64,7 @@ impl World {
                 self.voters[leader].grantor.handle_quorum_ack(ballot.term, stamp);
             }
             Action::ProposeFirstStep { origin, target } => {
-                let next = self.draft_change()?;
+                let next = self.draft()?;
                 let setting = self.mutant.first_step(next.setting, origin, target);
                 require(setting != next.setting)?;
                 self.propose(Contents { setting, ..next })?;
@@ -72,16 +75,11 @@ impl World {
             }
             Action::ProposeSecondStep => {
                 let setting = self.mutant.second_step(self.leader()?)?;
-                self.propose(Contents { setting, ..self.draft_change()? })?;
+                self.propose(Contents { setting, ..self.draft()? })?;
             }
             Action::ProposeMove => {
                 let next = self.draft()?;
                 self.propose(Contents { epoch: next.epoch + 1, ..next })?;
-            }
-            Action::ProposeMembers => {
-                let has_older_member = !self.newest().has_older_member;
-                require(self.accepts_older())?;
-                self.propose(Contents { has_older_member, ..self.draft()? })?;
             }
             Action::Commit => {
                 require(self.pending.is_some() && self.leader().is_some())?;
@@ -92,7 +90,7 @@ impl World {
                 require(self.voters[at].applied + 1 < self.log.len())?;
                 self.apply(at, self.log.len() - 1);
             }
-            Action::Restart { voter, is_older } => self.restart(voter, is_older)?,
+            Action::Restart(voter) => self.restart(voter),
             Action::RestartCoordinator => {
                 self.draft()?;
                 let at = self.settled.candidate;
@@ -179,30 +177,27 @@ impl World {
         if self.mutant == Mutant::IgnoresOwnContact {
             voter.contacts = Contacts::new(MonotonicTime::ZERO);
         }
-        voter.contacts.handle_candidacy(voter.now, voter.vote.term);
+        voter.contacts.handle_candidacy(voter.vote.term);
         Some(())
     }
 
     fn vote(&mut self, candidate: usize, voter: usize) -> Option<()> {
-        let [candidate, voter] = self.connected([candidate, voter])?;
+        let [candidate, voter] = self.voters.get_disjoint_mut([candidate, voter]).ok()?;
         require(candidate.role == Role::Candidate && candidate.vote > voter.vote)?;
         voter.vote = candidate.vote;
         voter.role = Role::Follower;
-        let both_are_new = !voter.is_older && !candidate.is_older;
-        candidate.role = Role::Chosen { silence: voter.contacts.silence(voter.now).filter(|_| both_are_new) };
+        candidate.role = Role::Chosen { silence: Some(voter.contacts.silence(voter.now)) };
         Some(())
     }
 
     /// A leader's entry or heartbeat reaches another voter.
     fn append(&mut self, ballot: Ballot, voter: usize) -> Option<()> {
         let mutant = self.mutant;
-        let [leader, voter] = self.connected([ballot.candidate, voter])?;
-        require(ballot >= voter.vote)?;
+        require(ballot.candidate != voter && ballot >= self.voters[voter].vote)?;
+        let voter = &mut self.voters[voter];
         voter.vote = ballot;
         voter.role = Role::Follower;
-        if leader.is_older && mutant != Mutant::TrustsOlderLeader {
-            voter.contacts.handle_unknown_leader(voter.now);
-        } else if mutant == Mutant::RecordsContactLate {
+        if mutant == Mutant::RecordsContactLate {
             voter.misused.has_unrecorded_contact = true;
         } else {
             voter.contacts.handle_contact(voter.now);
@@ -242,9 +237,7 @@ impl World {
         let voter = &mut self.voters[at];
         let mut contents = self.log[index].contents;
         voter.applied = index;
-        if voter.is_older {
-            voter.grantor.handle_applied(&contents.without_setting());
-        } else if let Some(bound) = self.mutant.bend_bound(voter, contents.setting) {
+        if let Some(bound) = self.mutant.bend_bound(voter, contents.setting) {
             contents.setting.bound = bound;
             voter.grantor.handle_applied(&contents.entry().snapshot);
         } else {
@@ -252,18 +245,14 @@ impl World {
         }
     }
 
-    fn restart(&mut self, at: usize, is_older: bool) -> Option<()> {
-        require(!is_older || self.accepts_older())?;
+    fn restart(&mut self, at: usize) {
         let Voter { now, vote, applied, .. } = self.voters[at];
-        let mut voter = Voter { is_older, vote, ..Voter::new(now) };
-        match self.mutant {
-            Mutant::ForgetsContactAtRestart => voter.contacts = Contacts::new(MonotonicTime::ZERO),
-            Mutant::TrustsLeaderBeforeRestart => {}
-            _ => voter.contacts.handle_unknown_leader(now),
+        let mut voter = Voter { vote, ..Voter::new(now) };
+        if self.mutant == Mutant::ForgetsContactAtRestart {
+            voter.contacts = Contacts::new(MonotonicTime::ZERO);
         }
         self.voters[at] = voter;
         self.apply(at, applied);
-        Some(())
     }
 
     fn propose(&mut self, next: Contents) -> Option<()> {
@@ -283,27 +272,8 @@ impl World {
         require(self.pending.is_none() && leader.applied + 1 == self.log.len())?;
         let mut next = self.newest();
         next.version += 1;
-        // An older leader copies the record without reading it.
-        if !leader.is_older {
-            next.setting = leader.grantor.setting().under(&self.log[leader.applied].snapshot);
-        }
+        next.setting = leader.grantor.setting().under(&self.log[leader.applied].snapshot);
         Some(next)
-    }
-
-    /// The lease doesn't change while an older node leads or is a member.
-    fn draft_change(&self) -> Option<Contents> {
-        require(!self.leader()?.is_older)?;
-        self.draft().filter(|next| !next.has_older_member)
-    }
-
-    fn connected(&mut self, pair: [usize; 2]) -> Option<[&mut Voter; 2]> {
-        require(self.accepts_older() || pair.iter().all(|at| !self.voters[*at].is_older))?;
-        self.voters.get_disjoint_mut(pair).ok()
-    }
-
-    fn accepts_older(&self) -> bool {
-        let mut newest = self.log.last().into_iter().chain(&self.pending);
-        newest.all(|entry| entry.contents.setting.of_older_nodes() == FORMER_DEFAULT)
     }
 
     fn leader(&self) -> Option<&Voter> {

@@ -5,17 +5,15 @@
 //!  clocks     have different origins, and in each wait any of them is slower by the whole allowed drift
 //!  consensus  votes like openraft, so two leaders can share a term; a leader counts itself without a message; a deposed
 //!             leader's grantor continues, and may apply its successor's snapshots
-//!  restarts   of a voter, also with a version before 0.1.6, and of a leader's coordinator between two proposals
+//!  restarts   of a voter, and of a leader's coordinator between two proposals
 //! ```
 //!
-//! The voters stay the same. An older one exchanges Raft messages only while the newest snapshot accepts its lease.
-//! Real nodes reject it only once they have applied that snapshot, so a rollback during a change is not covered.
+//! The voters stay the same.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use tumen_core::cluster::consensus::lease::{Config, Contacts, Grantor, Holder, Reply, Request, Setting};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{Boot, MonotonicTime, NodeBoot, Term};
 
@@ -49,8 +47,6 @@ pub struct Ballot {
 #[derive(Clone, Debug)]
 pub struct Voter {
     pub now: MonotonicTime,
-    /// True if it runs a version before 0.1.6.
-    pub is_older: bool,
     pub vote: Ballot,
     pub role: Role,
     /// Index of the snapshot that it has applied.
@@ -99,7 +95,6 @@ pub struct Contents {
     /// The servers take turns, so the epoch also determines the primary.
     pub epoch: u8,
     pub setting: Setting,
-    pub has_older_member: bool,
 }
 
 #[derive(Debug)]
@@ -115,7 +110,7 @@ pub fn boot(server: u8) -> NodeBoot {
 impl World {
     /// Voter 0 has led for a long time, and no voter has confirmed it lately. Server 0 is primary, and has no lease.
     pub fn new(mutant: Mutant, setting: Setting) -> Self {
-        let first = Contents { version: 1, epoch: 2, setting, has_older_member: false }.entry();
+        let first = Contents { version: 1, epoch: 2, setting }.entry();
         let origin = |hours: u64| MonotonicTime::ZERO + Duration::from_secs(hours * 3600);
         let server = |at: u8| {
             let now = origin(4 + u64::from(at));
@@ -167,7 +162,6 @@ impl Voter {
     pub fn new(now: MonotonicTime) -> Self {
         Self {
             now,
-            is_older: false,
             vote: Ballot::default(),
             role: Role::Follower,
             applied: 0,
@@ -184,16 +178,12 @@ impl Contents {
         self.epoch % 2
     }
 
-    /// The snapshot as an older version understands it.
-    pub fn without_setting(self) -> Snapshot {
-        let primaries = vec![(self.primary(), self.epoch.into())];
-        SmallSnapshot { version: self.version, members: vec![1; SERVERS], primaries }.build(|at, _| boot(at))
-    }
-
     pub fn entry(self) -> Rc<Entry> {
-        let mut snapshot = self.without_setting();
-        for member in snapshot.members.iter_mut().skip(self.has_older_member.into()) {
-            member.info.services.push(Feature::LeaseSetting.service());
+        let primaries = vec![(self.primary(), self.epoch.into())];
+        let small = SmallSnapshot { version: self.version, members: vec![1; SERVERS], primaries };
+        let mut snapshot = small.build(|at, _| boot(at));
+        for member in &mut snapshot.members {
+            member.info.services.push("+lease-setting".to_owned());
         }
         self.setting.record_in(&mut snapshot.members);
         Rc::new(Entry { contents: self, snapshot })

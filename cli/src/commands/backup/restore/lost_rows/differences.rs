@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use serde::Serialize;
-use tumen::http::lost_rows::Finding;
+use tumen::__cli::lost_rows::Finding;
 
 use super::LostRowsArgs;
 use crate::commands::backup::archive::{CHUNK_LEN, FileInfo, NewArchive, NewFile};

@@ -1,0 +1,61 @@
+//! The stored form of a child's arguments.
+//!
+//! ```text
+//!  by position │ by name, if there is room │ fingerprint: 8 │ length of the first part: 4 │ MARK
+//! ```
+
+use bytes::Bytes;
+
+use crate::names::registry::directory::VALUE_LEN_MAX;
+
+/// The suffix of all arguments that have more than the first part.
+const MARK: &[u8] = b"\xfftumen-args";
+
+/// The parts of stored arguments.
+#[derive(Clone, Copy, Debug)]
+pub struct Arguments<'a> {
+    /// The values without names.
+    pub positional: &'a [u8],
+    /// The values by the names of their parameters. It may be empty.
+    pub named: &'a [u8],
+    /// A hash that ignores the order of maps and sets.
+    pub fingerprint: Option<u64>,
+}
+
+impl<'a> Arguments<'a> {
+    /// Reads the arguments of any version.
+    pub fn read(stored: &'a [u8]) -> Self {
+        Self::read_marked(stored).unwrap_or(Self { positional: stored, named: &[], fingerprint: None })
+    }
+
+    fn read_marked(stored: &'a [u8]) -> Option<Self> {
+        let (rest, len) = stored.strip_suffix(MARK)?.split_last_chunk()?;
+        let (rest, fingerprint) = rest.split_last_chunk()?;
+        let (positional, named) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        Some(Self { positional, named, fingerprint: Some(u64::from_le_bytes(*fingerprint)) })
+    }
+
+    /// Returns the stored form, with as many parts as fit.
+    pub fn write(&self) -> Bytes {
+        if let Some(fingerprint) = self.fingerprint
+            && !self.positional.is_empty()
+        {
+            let len = (self.positional.len() as u32).to_le_bytes();
+            for named in [self.named, &[]] {
+                let stored = [self.positional, named, &fingerprint.to_le_bytes(), &len, MARK].concat();
+                if stored.len() <= VALUE_LEN_MAX {
+                    return stored.into();
+                }
+            }
+        }
+        Bytes::copy_from_slice(self.positional)
+    }
+
+    /// Returns whether both have the same values, as far as that shows without their type.
+    pub fn matches(&self, other: &Arguments<'_>) -> bool {
+        match (self.fingerprint, other.fingerprint) {
+            (Some(one), Some(other)) => one == other,
+            _ => self.positional == other.positional,
+        }
+    }
+}
