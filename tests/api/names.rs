@@ -158,7 +158,8 @@ async fn check_placements(node: &Node) {
     ] {
         let spec = ChildSpec::new().placed_by(placement);
         let reason = node.start_child_with::<Billing>(name, "EUR".into(), spec).await.unwrap_err();
-        assert!(reason.to_string().contains(says) && reason.changed() == Some(false), "{reason}");
+        let changed = (reason.code() != "start_failed").then_some(false);
+        assert!(reason.to_string().contains(says) && reason.changed() == changed, "{reason}");
         assert!(node.which_children(name, 1).is_empty(), "nothing is tracked");
     }
 }
