@@ -207,7 +207,7 @@ impl World {
         if side == SENDER {
             (state.outbox, state.call) = (Outbox::default(), None);
             log.sent_messages(MessageLocation::OUTBOX).into_iter().for_each(|(number, sent_message)| {
-                state.outbox.push(LANE, number, vec![sent_message].into())
+                state.outbox.push(LANE, number, vec![sent_message].into());
             });
             state.outbox.handle_replicated(log.next_number());
         } else {
