@@ -79,6 +79,6 @@ pub(crate) use children::name_client::{ChildInfo, Registration};
 pub(crate) use configuration::cluster_wide::{ConfigEvent, ConfigValue};
 pub(crate) use hand_written::calls::ReplicaRead;
 pub(crate) use health::cluster_event::{ClusterEvent, EventKind, PartitionRef, Rejoined};
-pub(crate) use messages::client::{MessageBacklog, PendingEffect, UndeliveredMessage};
+pub(crate) use messages::client::{MessageBacklog, UndeliveredMessage};
 pub(crate) use workers::calls::WithPosition;
 pub(crate) use workers::partition::{Partition, PartitionStats};
