@@ -13,7 +13,9 @@ use tracing::instrument::Instrumented;
 use tracing::{Instrument, Span};
 use tumen_core::call_chain::{ActorLabel, CallChain};
 use tumen_core::partitions::request::Reply;
+use tumen_core::topics::Retainer;
 use tumen_core::trace_context::TraceContext;
+use tumen_core::wire::stable_hash;
 
 pub use self::causes::{cause, cause_of_timer, caused_by, for_timer, within};
 use crate::overload::limits;
@@ -27,6 +29,8 @@ tokio::task_local! {
     static NAMED_BY_CODE: ();
     /// The actor whose task, linked actor or stop hook is running.
     static PART_OF: ActorLabel;
+    /// The fencing token of the instance whose code is running.
+    static FENCE: u128;
 }
 
 /// Returns the chain for a call that is made now.
@@ -46,8 +50,24 @@ pub fn current() -> CallChain {
 }
 
 /// Runs `work` on behalf of `actor`. The work is not a handler, but stopping the actor waits for it.
-pub(crate) fn as_part_of<F: Future>(actor: ActorLabel, work: F) -> impl Future<Output = F::Output> {
-    PART_OF.scope(actor, work)
+pub(crate) fn as_part_of<F: Future>(
+    actor: ActorLabel,
+    fence: u128,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    PART_OF.scope(actor, fenced(fence, work))
+}
+
+/// Runs the code of an actor's instance with this fencing token.
+pub(crate) fn fenced<F: Future>(fence: u128, code: F) -> impl Future<Output = F::Output> {
+    FENCE.scope(fence, code)
+}
+
+/// Returns the instance whose handler, hook or task is running.
+pub fn retainer() -> Option<Retainer> {
+    let handling = HANDLER.try_with(|(actor, _)| actor.clone()).ok().flatten();
+    let actor = handling.or_else(|| PART_OF.try_with(Clone::clone).ok())?;
+    Some(Retainer { actor: stable_hash(actor.as_bytes()), fence: FENCE.try_get().ok()? })
 }
 
 /// Returns whether a stop of `actor` would wait for the running code.

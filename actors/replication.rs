@@ -181,7 +181,7 @@ impl Replication {
             clock,
             config,
             replicated_kinds,
-            disk.is_some(),
+            disk.as_ref().map(|disk| disk.store.clone()),
             replicas,
             cluster,
         ));

@@ -94,6 +94,8 @@ pub(crate) struct Owner {
     pub(crate) supervised: SupervisedInstance,
     /// Its name in call chains. That of an entity is its id.
     pub(crate) label: ActorLabel,
+    /// The fencing token of its instance.
+    pub(crate) fence: u128,
     /// Set for an entity: the policy of its kind, which `watched` doesn't have.
     pub(crate) entity_policy: Option<Box<Supervision>>,
     /// Makes it call [`Tasks::take_news`].

@@ -34,7 +34,8 @@ use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome,
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
 use tumen_core::topics::{
-    Action, Batch, BatchId, Config, Counts, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
+    Action, Batch, BatchId, Config, Counts, Exchange as ExchangeLogic, Message, PublishReport, Retention,
+    TopicInfo,
 };
 
 use self::first_lists::FirstLists;
@@ -236,7 +237,7 @@ impl Exchange {
     }
 
     /// Publishes `body` to all subscribers on all nodes, without waiting for its delivery. It waits only while a subscribed
-    /// node that still accepts batches has many messages queued. With `retain` the message is also this node's current
+    /// node that still accepts batches has many messages queued. A retained message is also this node's current
     /// value, which later subscribers receive first.
     ///
     /// # Errors
@@ -244,12 +245,13 @@ impl Exchange {
     pub async fn publish(
         &self,
         topic: &Topic,
-        retain: bool,
+        retention: impl Into<Retention>,
         body: Bytes,
     ) -> Result<PublishReport, PublishError> {
+        let retention = retention.into();
         self.wait_for_room(topic).await;
         self.with_inner(|inner, deferred| {
-            let (published, actions) = inner.logic.handle_publish(topic, retain, body, None)?;
+            let (published, actions) = inner.logic.handle_publish(topic, retention, body, None)?;
             changes::add();
             self.perform(inner, actions, deferred);
             Ok(published)

@@ -131,12 +131,20 @@ pub fn try_pack_in<T: Serialize>(
         return try_pack(value, limit);
     }
     let body = encoding::encode(value).map_err(|err| bincode::ErrorKind::Custom(err.to_string()))?;
+    named_frame(&body, limit)
+}
+
+/// Puts the header before a value that is encoded with field names.
+///
+/// # Errors
+/// The value has more than `limit` bytes.
+pub fn named_frame(body: &[u8], limit: usize) -> Result<Bytes, bincode::Error> {
     if body.len() > limit {
         return Err(Box::new(bincode::ErrorKind::SizeLimit));
     }
     let mut frame = BytesMut::with_capacity(HEADER_LEN + body.len());
     put_header(&mut frame, CODEC_NAMED);
-    frame.extend_from_slice(&body);
+    frame.extend_from_slice(body);
     Ok(frame.freeze())
 }
 

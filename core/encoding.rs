@@ -19,9 +19,11 @@
 mod fingerprint;
 pub mod json_number;
 mod known_names;
+mod parts;
 pub mod plain;
 mod positional;
 mod read;
+mod read_back;
 mod tag;
 #[cfg(test)]
 mod tests;
@@ -32,8 +34,10 @@ mod write;
 use std::fmt::{self, Display};
 
 pub use fingerprint::fingerprint;
+pub use parts::{fields_of, struct_of, tuple_of};
 pub use positional::{decode_next, decode_positional, decode_prefix};
 pub use read::{DecodedValue, decode, decode_reporting_skipped};
+pub use read_back::{Reread, StoreError, check_fits_json, check_read_back, reread, store};
 pub use unknown::{
     Container, KeptData, Rewrite, Rewrites, SeparateOutcome, SeparateValue, UnknownParts, has_unknown,
     keep_unknown, keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,

@@ -29,7 +29,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::members::{ChangeKind, GroupKey, MemberChange, Members};
-pub use self::message::{Action, Config, Counts, Event, Message, PublishReport, TopicInfo};
+pub use self::message::{
+    Action, Config, Counts, Event, Message, PublishReport, Retainer, Retention, TopicInfo,
+};
 use self::packet::MessageFlags;
 pub use self::packet::PacketError;
 use self::queue::{AnnouncementKey, MessageQueue};
@@ -148,10 +150,26 @@ impl TopicState {
         self.subscribers.is_empty() && self.own_value.is_none() && self.remote_subscribers.is_empty()
     }
 
+    fn own_retainer(&self) -> Option<Retainer> {
+        self.own_value.as_ref()?.value.retainer
+    }
+
+    /// Forgets the other nodes' values of this instance's predecessors. Returns `false` if a successor has retained a value.
+    fn admit(&mut self, retainer: Retainer) -> bool {
+        self.remote_values.retain(|_, it| !it.value.retainer.is_some_and(|other| retainer.supersedes(other)));
+        let known = self.remote_values.values().filter_map(|it| it.value.retainer);
+        !known.chain(self.own_retainer()).any(|other| other.supersedes(retainer))
+    }
+
     /// The first entries for a node that begins to subscribe: the current value, and the position of the latest
     /// message.
     fn initial_entries(&self, topic: &Topic) -> impl Iterator<Item = Bytes> {
-        let flags = MessageFlags { retained: true, repeated: true, wants_count: false };
+        let flags = MessageFlags {
+            retained: true,
+            repeated: true,
+            wants_count: false,
+            retainer: self.own_retainer(),
+        };
         let value = self.own_value.as_ref();
         let repeated = value.map(|OwnValue { value, number }| {
             packet::encode_message(
@@ -190,7 +208,7 @@ impl Exchange {
         }
     }
 
-    /// Publishes a message to all subscribers. `retain`: the message becomes this node's current value. With
+    /// Publishes a message to all subscribers. A retained message becomes this node's current value. With
     /// `count_request`, each receiving node reports its number of subscribers, and the result is an
     /// [`Action::RecipientCount`] with this number.
     ///
@@ -199,10 +217,15 @@ impl Exchange {
     pub fn handle_publish(
         &mut self,
         topic: &Topic,
-        retain: bool,
+        retention: impl Into<Retention>,
         body: Bytes,
         count_request: Option<u64>,
     ) -> Result<(PublishReport, Vec<Action>), PublishError> {
+        let (retain, retainer) = match retention.into() {
+            Retention::None => (false, None),
+            Retention::ByNode => (true, None),
+            Retention::ByActor(retainer) => (true, Some(retainer)),
+        };
         self.check(topic, retain, &body)?;
         self.make_room_for(topic);
         self.counts.published += 1;
@@ -214,6 +237,11 @@ impl Exchange {
         nodes.iter().for_each(|node| self.queue_unsent_topics(node));
 
         let state = self.topics.entry(topic.clone()).or_default();
+        if retainer.is_some_and(|retainer| !state.admit(retainer)) {
+            return Ok((PublishReport::default(), Vec::new()));
+        }
+        let has_new_retainer = retainer.is_some() && retainer != state.own_retainer();
+
         if state.last_published.number == 0 {
             self.last_series += 1;
             state.last_published.series = self.last_series;
@@ -223,8 +251,12 @@ impl Exchange {
         let mut report = PublishReport { local: state.subscribers.len(), ..PublishReport::default() };
         let mut actions = Vec::with_capacity(state.subscribers.len() + state.remote_subscribers.len());
         if !state.remote_subscribers.is_empty() {
-            let flags =
-                MessageFlags { retained: retain, wants_count: count_request.is_some(), repeated: false };
+            let flags = MessageFlags {
+                retained: retain,
+                wants_count: count_request.is_some(),
+                repeated: false,
+                retainer,
+            };
             let entry = packet::encode_message(topic.as_str(), flags, state.last_published, &body);
             for (node, subscribers) in &state.remote_subscribers {
                 let Some(peer) = self.peers.get_mut(node) else { continue };
@@ -259,7 +291,7 @@ impl Exchange {
         }
 
         let publisher = self.this.clone();
-        let message = Arc::new(Message { topic: topic.clone(), publisher, retained: retain, body });
+        let message = Arc::new(Message { topic: topic.clone(), publisher, retained: retain, retainer, body });
         for to in &state.subscribers {
             actions.push(Action::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
         }
@@ -272,6 +304,9 @@ impl Exchange {
             self.retained.topics += usize::from(previous.is_none());
             self.retained.bytes += message.body.len();
             self.retained.bytes -= previous.map_or(0, |previous| previous.value.body.len());
+        }
+        if has_new_retainer {
+            self.announce(&AnnouncementKey::Retainer(topic.clone()), &mut actions);
         }
         Ok((report, actions))
     }
@@ -289,7 +324,8 @@ impl Exchange {
         self.counts.published += 1;
         let Some(state) = self.topics.get(topic) else { return Ok((0, Vec::new())) };
         let publisher = self.this.clone();
-        let message = Arc::new(Message { topic: topic.clone(), publisher, retained: false, body });
+        let message =
+            Arc::new(Message { topic: topic.clone(), publisher, retained: false, retainer: None, body });
         let deliver =
             |to: &SubscriberId| Action::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) };
         self.counts.delivered += state.subscribers.len() as u64;

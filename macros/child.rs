@@ -102,6 +102,9 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
         type Args = (#(#types),*);
 
         #(#cfg)*
+        const HAS_PARAMETERS: bool = true;
+
+        #(#cfg)*
         #[allow(unused_parens, unused_variables)]
         fn write_child_args(
             (#(#names),*): &Self::Args,

@@ -199,8 +199,8 @@ pub(crate) fn schema_of<T: DeserializeOwned>() -> Value {
 }
 
 /// See [`ReadArgs`].
-pub(crate) fn read_args<T: Serialize + DeserializeOwned>(json: &str) -> Result<Bytes, JsonError> {
-    convert::<T>(json.as_bytes(), &schema::of::<T>(), Encoding::Positional)
+pub(crate) fn read_args<T: DeserializeOwned>(json: &str) -> Result<T, JsonError> {
+    read_value(json.as_bytes(), &schema::of::<T>())
 }
 
 fn read_content<M: Message>(
@@ -228,10 +228,29 @@ fn convert<T: Serialize + DeserializeOwned>(
     schema: &Schema,
     encoding: Encoding,
 ) -> Result<Bytes, JsonError> {
+    Ok(encode(&read_value::<T>(json, schema)?, encoding)?)
+}
+
+fn read_value<T: DeserializeOwned>(json: &[u8], schema: &Schema) -> Result<T, JsonError> {
     if schema.is_endless {
         return Err(JsonError::EndlessType);
     }
-    Ok(encode(&text::read::<T>(json)?, encoding)?)
+    Ok(text::read(json)?)
+}
+
+/// Returns the JSON under which a value of the configuration or of the metadata is stored.
+///
+/// # Errors
+/// JSON can't represent the value, so that a reader would get another one, or none.
+pub(crate) fn store<T: Serialize + ?Sized>(value: &T) -> Result<String, String> {
+    let json = serde_json::to_string(value).map_err(|err| err.to_string())?;
+    // Writers accept a deeper nesting than readers.
+    serde_json::from_str::<Value>(&json).map_err(|err| err.to_string())?;
+    if json.contains("null") {
+        let checked = encoding::encode(&value).and_then(|encoded| encoding::check_fits_json(&encoded));
+        checked.map_err(|err| err.to_string())?;
+    }
+    Ok(json)
 }
 
 /// Why the arguments of a child can't be written or read.

@@ -124,6 +124,8 @@ pub(crate) fn check_key(key: &[u8]) -> error::Result<()> {
 pub(crate) enum EncodeError {
     #[error("cannot be encoded: {0}")]
     Unwritable(String),
+    #[error(transparent)]
+    Unstorable(#[from] encoding::StoreError),
     #[error("cannot be sent: {0} bytes exceed the limit of {BODY_LEN_MAX}")]
     TooLong(usize),
 }
@@ -211,6 +213,11 @@ pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Byte
 #[inline]
 pub(crate) fn encode_named<T: Serialize>(value: &T) -> Result<Bytes, EncodeError> {
     checked_named_body(&|to| encoding::encode_into(value, to))
+}
+
+/// Encodes a value that tumen stores, or delivers after it has acknowledged it. See [`encoding::store`].
+pub(crate) fn store<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, EncodeError> {
+    checked(Ok(encoding::store(value)?.into_boxed_slice().into()))
 }
 
 /// Returns the bytes that `write` appends to an empty buffer. It doesn't check their length.

@@ -97,6 +97,8 @@ thread_local! {
     /// Encoding that the default implementations of [`Replicated::snapshot`](crate::worker::Replicated::snapshot) and `restore` use
     /// on this thread. The runtime sets it for each call. Outside of the runtime it is the one without field names.
     static ENCODING: Cell<Encoding> = const { Cell::new(Encoding::Positional) };
+    /// See [`expect_len`].
+    static EXPECTED_LEN: Cell<usize> = const { Cell::new(0) };
     /// Set if one of them has run with field names.
     static READING: Cell<Option<Reading>> = const { Cell::new(None) };
 }
@@ -114,9 +116,19 @@ impl Drop for EncodingGuard {
 /// if none of them has run with field names.
 pub(crate) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T) -> (T, Option<Reading>) {
     let _guard = EncodingGuard(ENCODING.replace(encoding));
-    READING.set(None);
+    let outer = READING.take();
     let value = operation();
-    (value, READING.take())
+    (value, READING.replace(outer))
+}
+
+/// Lets the next default `snapshot` on this thread allocate this many bytes immediately, instead of doubling its buffer.
+pub(crate) fn expect_len(len: usize) {
+    EXPECTED_LEN.set(len);
+}
+
+/// Returns whether one of the default implementations has run with field names in the current [`with_encoding`].
+pub(crate) fn has_default_format() -> bool {
+    READING.get().is_some()
 }
 
 /// Default implementation of `snapshot`.
@@ -124,7 +136,10 @@ pub(crate) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
     match ENCODING.get() {
         Encoding::Positional => codec::encode_state(worker).map_err(|err| Error::rejected(err.to_string())),
         Encoding::Named => {
-            let bytes = encoding::encode(worker).map_err(|err| Error::rejected(err.to_string()))?;
+            let mut bytes = Vec::with_capacity(EXPECTED_LEN.take());
+            encoding::encode_into(worker, &mut bytes).map_err(|err| Error::rejected(err.to_string()))?;
+            // A vector that has doubled would keep as much memory again as a large state.
+            bytes.shrink_to_fit();
             if bytes.len() > STATE_LEN_MAX {
                 let len = bytes.len();
                 return Err(Error::rejected(format!(

@@ -12,7 +12,7 @@ use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::CallChain;
 
 use crate::error::{Error, Result};
-use crate::message::{AnyHandler, EncodeError, Message, encode_named};
+use crate::message::{AnyHandler, EncodeError, Message, store};
 
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
@@ -86,7 +86,7 @@ impl Timers {
         message: M,
         handler: AnyHandler,
     ) -> Result<()> {
-        let body = encode_named(&message);
+        let body = store(&message);
         drop(message);
         self.set_encoded(name, schedule, body, handler, M::CONCURRENCY_LIMIT)
     }

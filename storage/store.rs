@@ -453,7 +453,11 @@ impl Store {
             disk.record_write();
         }
         PendingWrite(match &self.inner.backing {
-            Backing::Memory(memory) => memory.submit(batch),
+            Backing::Memory(memory) => {
+                let submitted = memory.submit(batch);
+                self.inner.simulated.iter().for_each(SimulatedDisk::handle_durable_write);
+                submitted
+            }
             Backing::Disk(disk) => match disk.submit(batch).await {
                 Ok(written) => WriteState::Pending(written),
                 Err(error) => WriteState::Done(Err(error)),

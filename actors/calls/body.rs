@@ -50,7 +50,8 @@ pub enum Input<'a> {
 impl Body {
     /// Returns the encoded length in bytes.
     #[inline]
-    pub(crate) fn len(&self) -> usize {
+    #[expect(clippy::len_without_is_empty, reason = "an empty body is no special case")]
+    pub fn len(&self) -> usize {
         match self {
             Self::Encoded(bytes) => bytes.len(),
             Self::Plain(plain) => plain.len,

@@ -14,6 +14,9 @@ pub enum MachineError {
     /// The state can't be serialised or copied.
     #[error("{0}")]
     Unwritable(String),
+    /// The state was serialised, but its type wouldn't read it back as it is.
+    #[error("the state would not read back: {0}")]
+    NoReadBack(String),
     /// The machine reads only changes without field names.
     #[error("it was written in the encoding with field names")]
     NamedEncoding,

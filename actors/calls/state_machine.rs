@@ -69,6 +69,11 @@ pub trait StateMachine: Any + Send {
         }
     }
 
+    /// Returns whether [`Self::write_state`] may fail with [`MachineError::NoReadBack`], because the state has a user's type.
+    fn may_become_unreadable(&self) -> bool {
+        false
+    }
+
     /// Returns an earlier state and all changes since, if [`Self::write_state`] would lose data that another version
     /// wrote. State snapshots then contain these instead.
     fn replay(&self) -> Option<(&StoredState, &[Change])> {

@@ -66,7 +66,9 @@ use tumen_core::ids::StoreId;
 use tumen_core::time::MonotonicTime;
 
 pub use handle::{COMMAND_LEN_MAX, Handle};
-pub use raft_store::{StoredRaftState, StoredStateError, initial_records, read_stored_state};
+pub use raft_store::{
+    StoredRaftState, StoredStateError, check_stored_state, initial_records, read_stored_state,
+};
 pub use rpc::{MESSAGE_LEN_MAX, PortError, RaftPort, VoterRejection};
 pub use settings::{Settings, SettingsError};
 pub use shared::ConsensusMsg;
@@ -210,6 +212,7 @@ impl ConsensusState {
         let state_machine =
             ControlStateMachine::open(shared.store.clone(), shared.published.applied.clone())?
                 .with_snapshot_channel(shared.published.snapshots.clone());
+        log.stored_snapshot = Some(state_machine.stored_snapshot.subscribe());
 
         let store_id = shared.store.store_id();
         let raft =

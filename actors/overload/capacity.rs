@@ -77,6 +77,8 @@ pub struct Stored {
     /// The part of the states that is in memory, and the largest replica's share of it.
     pub in_memory: u64,
     pub(crate) largest_in_memory: u64,
+    /// Estimated size of the states of replicated workers.
+    pub(crate) workers: u64,
     /// The replaced and deleted rows in files.
     pub(crate) garbage: u64,
     /// The entries that no state snapshot on disk has.

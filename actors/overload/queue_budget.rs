@@ -7,8 +7,10 @@
 //!
 //! Each queue counts its own bytes, and the node counts only their whole pages. So most small messages touch no shared counter.
 
+use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use tumen_core::partitions::request::CallError;
 
 /// The unit in which queues are charged to the budget, in bytes.
 pub(crate) const PAGE: usize = 4 << 10;
@@ -56,7 +58,7 @@ pub(crate) struct QueueLoad {
 
 /// One message's share of a [`QueueLoad`]. Dropping it frees the share.
 #[derive(Debug)]
-pub(crate) struct Charge {
+pub struct Charge {
     pub(crate) load: Arc<QueueLoad>,
     size: usize,
 }
@@ -116,6 +118,16 @@ impl QueueBudget {
         self.used() + queued < self.limit() / 8 * eighths
     }
 
+    /// Returns whether a primary may add to its uncommitted entries, which take `queued` bytes. Their requests have left their
+    /// mailboxes already, so full mailboxes must leave some capacity for them.
+    #[inline]
+    pub(crate) fn admits_entry(&self, queued: usize) -> bool {
+        if queued < PAGE {
+            return self.used() < 2 * self.limit();
+        }
+        self.used() < self.limit() && queued < self.limit() / 2
+    }
+
     /// Records that the bytes of one queue have changed.
     #[inline]
     pub(crate) fn record(&self, before: usize, after: usize) {
@@ -170,6 +182,64 @@ impl QueueLoad {
 
     pub(crate) fn messages(&self) -> usize {
         len_of(self.packed.load(Ordering::Relaxed))
+    }
+}
+
+impl Charge {
+    /// Returns the same bytes, which count until their last reference is dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(ChargedBytes { bytes, _charge: self })
+    }
+}
+
+struct ChargedBytes {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Counts the calls that this node has encoded, until they have ended. A sender keeps each call for its retries.
+#[derive(Debug)]
+pub struct OutgoingCalls {
+    budget: Arc<QueueBudget>,
+    /// By a hash of the receiver, so that a slow receiver leaves capacity for nearly all others.
+    queues: [Arc<QueueLoad>; 61],
+}
+
+impl OutgoingCalls {
+    /// Counts against this budget.
+    pub fn new(budget: Arc<QueueBudget>) -> Self {
+        Self { budget, queues: std::array::from_fn(|_| Arc::default()) }
+    }
+
+    /// Counts a call of `len` bytes. A small call isn't counted, because its caller's task is about as large.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    #[inline]
+    pub fn charge(&self, len: usize, receiver: impl FnOnce() -> u64) -> Result<Option<Charge>, CallError> {
+        if len < PAGE {
+            return Ok(None);
+        }
+        let queue = &self.queues[(receiver() % self.queues.len() as u64) as usize];
+        queue.charge(&self.budget, QueueStep::Send, queued_size(len)).map(Some).ok_or(CallError::Overloaded)
+    }
+
+    /// As [`Self::charge`], for as long as the body exists.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    #[inline]
+    pub fn charge_body(&self, body: &mut Bytes, receiver: impl FnOnce() -> u64) -> Result<(), CallError> {
+        if let Some(charge) = self.charge(body.len(), receiver)? {
+            *body = charge.attach(std::mem::take(body));
+        }
+        Ok(())
     }
 }
 

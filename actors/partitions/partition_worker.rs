@@ -253,7 +253,10 @@ impl Actor for PartitionWorker {
         ServeInbox: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        Ok(call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.serve_inbox(state))).await?)
+        let fence = state.info.fence.rank();
+        let label = state.label.clone();
+        let serving = pin!(self.serve_inbox(state));
+        Ok(call_chain::fenced(fence, call_chain::scope(label, CallChain::EMPTY, serving)).await?)
     }
 
     async fn post_stop(

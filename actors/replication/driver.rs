@@ -23,6 +23,7 @@ use tumen_core::time::MonotonicTime;
 use super::leadership::in_sync_updates::InSyncUpdateQueue;
 use super::local_node::LocalNode;
 use super::perform::Perform;
+use super::perform::drive_blocking;
 use super::phases::{MODES, PhaseStats, ReplicationStats};
 use super::replica::{InMode, LocalReplica, ReplicaActions, SeenPrimary};
 use super::replica_table::ReplicaTable;
@@ -191,7 +192,8 @@ impl Driver {
             return self.renew_replica(replica, Some(fence));
         }
 
-        replica.step_down(&fence, &mut ReplicaActions::default());
+        self.drive(replica, |out| replica.step_down(&fence, out));
+
         let this = Arc::clone(self);
         let replica = Arc::clone(replica);
         self.local.spawn(async move {
@@ -255,12 +257,12 @@ impl Perform for Arc<Driver> {
         } = out;
 
         if let Some(disk) = self.storage.disk() {
-            if let Some(is_urgent) = disk_write {
-                disk.queue_write(replica, is_urgent);
-            }
-            if needs_state_write {
-                disk.queue_state_write(replica);
-            }
+            disk.queue_requested(replica, disk_write, needs_state_write);
+        } else if needs_state_write {
+            let this = Arc::clone(self);
+            let replica = Arc::clone(replica);
+            self.local
+                .spawn(async move { drop(drive_blocking(&this, &replica, LocalReplica::check_state).await) });
         }
 
         if let Some(InMode { mode, value: duration }) = prepare_duration {

@@ -90,7 +90,12 @@ impl Leadership {
         let Placement { wanted, gone } = self.stalled_disks.placement(snapshot, fence.partition, assignment);
         let mut out = ReplicaActions::default();
         let mode = snapshot.group(fence.partition.group).map(|group| group.spec.mode).unwrap_or_default();
-        let appointment = Appointment { fence, mode, record: assignment.record() };
+        let appointment = Appointment {
+            fence,
+            mode,
+            record: assignment.record(),
+            budget: Arc::clone(self.local.queue_budget()),
+        };
         replica.become_primary(self.local.now(), appointment, wanted, gone, &mut out);
         // Keep the departures locked during this call, so that newer departures reach the primary afterwards.
         replica.handle_leaving(self.local.now(), &self.local.departures().leaving(snapshot), &mut out);

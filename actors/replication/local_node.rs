@@ -11,6 +11,7 @@ use tumen_core::time::MonotonicTime;
 
 use crate::clock::Clock;
 use crate::cluster::lease_guard::LeaseGuard;
+use crate::overload::queue_budget::{Charge, QueueBudget, QueueLoad, QueueStep};
 use crate::task;
 
 /// This node.
@@ -22,6 +23,10 @@ pub(super) struct LocalNode {
     pub(super) stopping: CancellationToken,
     newest_snapshot: arc_swap::ArcSwapOption<Snapshot>,
     departures: RwLock<Departures>,
+    /// The states that this node is sending, and those that it is receiving. Two nodes that send to each other must not wait for each
+    /// other.
+    pub(super) leaving_states: Arc<QueueLoad>,
+    pub(super) arriving_states: Arc<QueueLoad>,
 }
 
 impl LocalNode {
@@ -34,11 +39,26 @@ impl LocalNode {
             stopping: CancellationToken::new(),
             newest_snapshot: arc_swap::ArcSwapOption::default(),
             departures: RwLock::default(),
+            leaving_states: Arc::default(),
+            arriving_states: Arc::default(),
         }
     }
 
     pub(super) fn now(&self) -> MonotonicTime {
         self.clock.now()
+    }
+
+    pub(super) fn queue_budget(&self) -> &Arc<QueueBudget> {
+        self.lease_guard.actor_tracker().queue_budget()
+    }
+
+    /// Counts a state of `len` bytes during its transfer. `None`: other transfers have taken the capacity.
+    ///
+    /// One transfer always has capacity, because the node keeps memory free for its largest state. So a state counts with at
+    /// most 3/8 of the budget, which keeps further transfers waiting and leaves the rest to calls.
+    pub(super) fn charge_state(&self, transfers: &Arc<QueueLoad>, len: u64) -> Option<Charge> {
+        let budget = self.queue_budget();
+        transfers.charge(budget, QueueStep::Receive, len.min(budget.limit() as u64 / 8 * 3) as usize)
     }
 
     /// Runs a task until it finishes or the node stops.

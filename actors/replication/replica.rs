@@ -34,6 +34,7 @@ mod role;
 mod sizes;
 mod snapshots;
 mod standing;
+mod uncommitted;
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -81,7 +82,9 @@ use super::state_parts::StateImage;
 use super::store::records::{StateRecord, StoredContents};
 use super::transfer::frames::SlottedReply;
 use crate::calls::state_machine::StateMachine;
+use crate::overload::queue_budget::QueueBudget;
 use crate::restore_pause::RestorePause;
+use crate::store::Store;
 use crate::watch;
 
 /// Actions to perform after the lock is released.
@@ -102,7 +105,7 @@ pub(crate) struct ReplicaActions {
     pub(crate) committed_waiters: Vec<oneshot::Sender<()>>,
     /// `Some` if the replica has changes for the disk. The flag is true if a response is waiting for them.
     pub(crate) disk_write: Option<bool>,
-    /// The state has to be written to disk.
+    /// The state has to be written to disk. Without a disk, it has to be checked.
     pub(crate) needs_state_write: bool,
     /// Responses whose changes are now on disk.
     pub(crate) written_replies: Vec<SlottedReply>,
@@ -159,6 +162,8 @@ pub(crate) struct PrimaryStatus {
 pub(crate) struct LocalReplica {
     pub(crate) partition: PartitionId,
     inner: Mutex<Inner>,
+    /// The store of its state snapshots. `None` without a disk.
+    store: Option<Store>,
     /// See [`Self::is_quiet`]. It changes only under the lock.
     is_quiet: AtomicBool,
     primary_status: watch::Sender<PrimaryStatus>,
@@ -169,6 +174,8 @@ struct Inner {
     applied: AppliedState,
     /// State of this replica on disk. `None` without a disk.
     disk_state: Option<DiskState>,
+    /// True while a replica without a disk checks its state, or is about to.
+    is_checking_state: bool,
     config: Config,
     kinds: ReplicatedKinds,
     standing: Standing,
@@ -190,7 +197,10 @@ impl LocalReplica {
         kinds: ReplicatedKinds,
     ) -> Self {
         let disk_state = (acks != AckPolicy::WithoutDisk).then(DiskState::default);
-        let state = ReplicatedState::new(kinds.clone(), partition);
+        let mut state = ReplicatedState::new(kinds.clone(), partition);
+        if disk_state.is_none() {
+            state.keep_histories(None);
+        }
         Self::build(partition, ReplicaLog::new(partition, id, acks), state, disk_state, config, kinds)
     }
 
@@ -227,6 +237,7 @@ impl LocalReplica {
             disk_state,
             config,
             kinds,
+            is_checking_state: false,
             standing: Standing::default(),
             phases: Phases::default(),
             published_status: PrimaryStatus::default(),
@@ -235,9 +246,15 @@ impl LocalReplica {
         Self {
             partition,
             inner: Mutex::new(inner),
+            store: None,
             is_quiet: AtomicBool::new(false),
             primary_status: watch::Sender::default(),
         }
+    }
+
+    /// Sets the store from which the replica can read its last state snapshot.
+    pub(crate) fn stored_in(self, store: Option<Store>) -> Self {
+        Self { store, ..self }
     }
 
     /// Locks the replica for a change. Any change may give the timers work, so the replica is no longer quiet.
@@ -355,7 +372,15 @@ impl LocalReplica {
         kind: KindIndex,
     ) -> Result<Box<dyn StateMachine>, CallError> {
         let inner = &mut *self.lock();
-        inner.role.serving(fence)?.fork_state_machine(&inner.applied, kind)
+        let mut forked = inner.role.serving(fence)?.fork_state_machine(&inner.applied, kind);
+        if matches!(forked, Err(StateError::NeedsHistories)) {
+            forked = match self.read_histories(inner) {
+                Ok(()) => inner.role.serving(fence)?.fork_state_machine(&inner.applied, kind),
+                Err(reason) => Err(reason),
+            };
+        }
+        inner.applied.note_read_back();
+        forked.map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))
     }
 
     /// Returns the version of the configuration that a node needs before it runs workers on this log.
@@ -438,7 +463,7 @@ impl LocalReplica {
     ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
         let kinds = self.read().kinds.clone();
         // Reading a state takes long, so it happens outside the lock.
-        let (state, state_error) =
+        let (mut state, state_error) =
             match ReplicatedState::restore(kinds.clone(), self.partition, image.clone()) {
                 Ok(state) if state.applied() != header.position => {
                     let reason =
@@ -453,6 +478,9 @@ impl LocalReplica {
                 ),
             };
 
+        if self.read().disk_state.is_none() {
+            state.keep_histories(Some(image.bytes));
+        }
         if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {
             let reason =
                 "this node has no data directory, and so cannot keep rows that its program does not read";
@@ -543,6 +571,9 @@ impl LocalReplica {
                 disk_state.set_lagging(&mut inner.role, disk_lags);
             }
             inner.applied.expire_hold(now);
+            if inner.applied.take_recheck(now) {
+                out.needs_state_write |= inner.request_state_write();
+            }
             if let Role::Primary(primary) = &mut inner.role {
                 for action in primary.logic.handle_timer_with(now, can_arrive) {
                     match action {
@@ -564,7 +595,7 @@ impl LocalReplica {
     pub(crate) fn become_primary(
         &self,
         now: MonotonicTime,
-        Appointment { fence, mode, record }: Appointment,
+        Appointment { fence, mode, record, budget }: Appointment,
         wanted: Vec<NodeName>,
         gone: Vec<NodeName>,
         out: &mut ReplicaActions,
@@ -585,7 +616,8 @@ impl LocalReplica {
             let (logic, more) =
                 Primary::new(now, inner.config.clone(), fence, *replica_log, record, wanted, gone);
             let is_closed = inner.disk_state.as_ref().is_some_and(DiskState::is_closed);
-            let primary = PrimaryState::new(logic, mode, is_closed, &inner.config, inner.kinds.clone());
+            let primary =
+                PrimaryState::new(logic, mode, is_closed, &inner.config, inner.kinds.clone(), budget);
             inner.role = Role::Primary(Box::new(primary));
             actions.extend(more);
         });
@@ -708,6 +740,8 @@ pub(crate) struct Appointment {
     pub(crate) fence: Fence,
     pub(crate) mode: Mode,
     pub(crate) record: Record,
+    /// Its uncommitted entries count against this.
+    pub(crate) budget: Arc<QueueBudget>,
 }
 
 impl Inner {
@@ -721,6 +755,7 @@ impl Inner {
         has_quiet_role
             && self.applied.error().is_none()
             && self.applied.held_since().is_none()
+            && !self.applied.awaits_recheck()
             && self.applied.position().sequence >= self.role.replica_log().commit_position().sequence
     }
 
@@ -792,6 +827,14 @@ impl Inner {
         }
     }
 
+    /// Records that the state has to be written, or checked if there is no disk. Returns `false` if that was already known.
+    fn request_state_write(&mut self) -> bool {
+        match &mut self.disk_state {
+            Some(disk_state) => disk_state.request_state_write(),
+            None => !std::mem::replace(&mut self.is_checking_state, true),
+        }
+    }
+
     fn save_snapshot(&mut self) -> Vec<Action<Bytes>> {
         self.apply_committed();
         let now = MonotonicTime::ZERO;
@@ -842,6 +885,10 @@ impl Inner {
         self.apply_committed();
         if let Some(disk_state) = &mut self.disk_state {
             disk_state.request_writes(&self.role, &self.applied, out);
+        }
+
+        if self.applied.are_histories_long() {
+            out.needs_state_write |= self.request_state_write();
         }
 
         if self.disk_state.is_none() && self.role.replica_log().needs_snapshot(&self.config) {

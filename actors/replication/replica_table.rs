@@ -20,6 +20,7 @@ use super::leadership::kinds::{ReplicatedKind, ReplicatedKindsByGroup};
 use super::local_node::LocalNode;
 use super::replica::{self, LocalReplica};
 use crate::clock::{self, Clock};
+use crate::store::Store;
 
 /// The node belongs to no cluster until its next snapshot: it is new, or has left its cluster.
 const NO_GENERATION: u64 = u64::MAX;
@@ -30,7 +31,7 @@ pub(crate) struct ReplicaTable {
     clock: Clock,
     config: Config,
     kinds: ReplicatedKindsByGroup,
-    has_disk: bool,
+    store: Option<Store>,
     replicas: RwLock<foldhash::HashMap<PartitionId, Arc<LocalReplica>>>,
     /// A sorted cache of the replicas, because periodic checks need the list about 30 times a second. It changes only
     /// under a lock of `replicas`.
@@ -53,7 +54,7 @@ impl ReplicaTable {
         clock: Clock,
         config: Config,
         kinds: ReplicatedKindsByGroup,
-        has_disk: bool,
+        store: Option<Store>,
         replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
         cluster: Option<ClusterId>,
     ) -> Self {
@@ -62,7 +63,7 @@ impl ReplicaTable {
             clock,
             config,
             kinds,
-            has_disk,
+            store,
             replicas: RwLock::new(replicas.into_iter().collect()),
             sorted: Mutex::default(),
             modes: RwLock::default(),
@@ -119,7 +120,8 @@ impl ReplicaTable {
             // `acks_of` reads the modes too, and a second read lock deadlocks behind a waiting writer.
             drop(modes);
             config.sends_commit_index_at_once = partition.group == GroupId::Names;
-            Arc::new(LocalReplica::new(partition, id, self.acks_of(partition.group), config, kinds))
+            let replica = LocalReplica::new(partition, id, self.acks_of(partition.group), config, kinds);
+            Arc::new(replica.stored_in(self.store.clone()))
         };
         Arc::clone(replicas.entry(partition).or_insert_with(new))
     }
@@ -136,7 +138,7 @@ impl ReplicaTable {
     /// Returns whether a replica acknowledges entries before or after its disk has them. While the mode is unknown, it
     /// acknowledges afterwards, which is always safe.
     fn acks_of(&self, group: GroupId) -> AckPolicy {
-        if !self.has_disk {
+        if self.store.is_none() {
             return AckPolicy::WithoutDisk;
         }
         let modes = self.modes.read();

@@ -53,6 +53,7 @@ struct LinkState {
     name: Arc<str>,
     owner: SupervisedInstance,
     owner_label: ActorLabel,
+    owner_fence: u128,
     /// Set by the start, which is the first to know the cell.
     supervised: OnceLock<SupervisedInstance>,
     /// Stays empty if the actor is killed.
@@ -89,6 +90,7 @@ impl<M: ractor::Message> LinkedActor<M> {
             name: name.into(),
             owner: owner.supervised,
             owner_label: owner.label,
+            owner_fence: owner.fence,
             supervised: OnceLock::new(),
             exit: OnceLock::new(),
             named_below: NamedActors::default(),
@@ -215,7 +217,7 @@ impl<A> Wrapper<A> {
         handler_kind: HandlerKind,
         function: impl Future<Output = Result<T, ActorProcessingErr>>,
     ) -> Result<T, ActorProcessingErr> {
-        let function = as_part_of(self.shared.owner_label.clone(), function);
+        let function = as_part_of(self.shared.owner_label.clone(), self.shared.owner_fence, function);
         let mut function = pin!(SENDER.scope(self.shared.calls.clone(), function));
         let guarded = std::future::poll_fn(|cx| {
             let polled = function.as_mut().poll(cx);

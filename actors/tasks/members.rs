@@ -69,7 +69,11 @@ impl Tasks {
                 let (abort, registration) = AbortHandle::new_pair();
                 let Some(alive) = self.add(name, Handle::Task(abort.clone())) else { return };
                 task::spawn(async move {
-                    let run = as_part_of(owner.label.clone(), alive.run_task(owner, future, watchdog, work));
+                    let run = as_part_of(
+                        owner.label.clone(),
+                        owner.fence,
+                        alive.run_task(owner, future, watchdog, work),
+                    );
                     let run = Abortable::new(run, registration);
                     if let Ok(Err(reason)) = SENDER.scope(abort, run).await {
                         alive.report("task", Err(reason));

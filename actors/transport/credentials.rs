@@ -36,7 +36,8 @@ impl Credentials {
         ours: &Greeting,
         cookie: &Cookie,
     ) -> Result<Option<Greeting>, HandshakeError> {
-        let stream = tokio::net::TcpStream::connect(address).await?;
+        let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
+        let stream = super::dialler::connect_any(&addresses).await?;
         let mut socket = Socket::dial(stream, self.tls.as_ref()).await?;
 
         let nonce = random_secret();

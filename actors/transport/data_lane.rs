@@ -163,7 +163,9 @@ impl DataLane {
         if state.closed {
             return Err((SendError::NoSession, done));
         }
-        let is_full = state.waiting.len() >= self.requests_max || state.waiting_bytes >= self.window;
+        // A request that has timed out no longer waits, but stays in the buffer until the peer reads again.
+        let queued = state.waiting_bytes.max(state.buffer.len());
+        let is_full = state.waiting.len() >= self.requests_max || queued >= self.window;
         // Progress requests may enter a full lane. A dead control lane makes calls pile up, and must still be detected,
         // which takes one request for each heartbeat.
         if is_full

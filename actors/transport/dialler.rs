@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 use tokio::time::{timeout, timeout_at};
 use tumen_core::cluster::membership::greeting::PeerRejection;
@@ -44,6 +46,9 @@ pub(super) async fn run(network: &Arc<Network>) {
     }
 }
 
+/// Time after which a dial also tries the next address of a host name.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(50);
+
 /// Why a dial did not reach a node.
 pub(super) struct DialError {
     /// Information about the process at the address.
@@ -68,7 +73,7 @@ pub(super) async fn look_up(address: &str) -> Result<Vec<SocketAddr>, DialError>
 /// Opens a connection. After a failure, returns what the dial found. `within` begins after the lookup.
 pub(super) async fn connect(address: &str, within: Duration) -> Result<TcpStream, DialError> {
     let addresses = look_up(address).await?;
-    match timeout(within, TcpStream::connect(&addresses[..])).await {
+    match timeout(within, connect_any(&addresses)).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(match error.kind() {
             io::ErrorKind::ConnectionRefused => DialError {
@@ -83,6 +88,23 @@ pub(super) async fn connect(address: &str, within: Duration) -> Result<TcpStream
         Err(_) => Err(silent(format!(
             "no answer within {within:?}, the host is down or a firewall drops the packets"
         ))),
+    }
+}
+
+/// Connects to the first address that responds. Each address has its own attempt, which starts a little after the previous one,
+/// so that an address whose packets are dropped doesn't hide the others (RFC 8305).
+pub(super) async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut waiting = addresses.iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
+    loop {
+        attempts.extend(waiting.next().map(TcpStream::connect));
+        match timeout(NEXT_ADDRESS_AFTER, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
     }
 }
 
@@ -267,4 +289,27 @@ async fn handshake(
         closing.shut();
     }
     Ok(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a full backlog drops packets")]
+    async fn an_address_whose_packets_are_dropped_does_not_hide_the_next() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let full = socket.listen(0).unwrap();
+        let silent = full.local_addr().unwrap();
+        let _queued = TcpStream::connect(silent).await.unwrap();
+        let working = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let working = working.local_addr().unwrap();
+
+        let stream =
+            timeout(Duration::from_secs(20), connect_any(&[silent, working])).await.unwrap().unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), working);
+    }
 }

@@ -404,7 +404,7 @@ impl Network {
     ) -> Result<Socket, HandshakeError> {
         let Agreement { greeting, key, .. } = &link.agreement;
         let dial = async {
-            let stream = tokio::net::TcpStream::connect(addresses).await?;
+            let stream = super::dialler::connect_any(addresses).await?;
             let mut socket = Socket::dial(stream, self.settings.tls.as_ref()).await?;
             socket.check_peer(&link.session.peer.node)?;
             let secret = pass_proof(key, lane, pass, token);

@@ -7,8 +7,6 @@ use bytes::Bytes;
 
 use super::tag;
 
-/// A `Bytes` up to this length is copied before it is queued. It may be a slice that keeps a far larger buffer alive.
-const COPIED_LEN_MAX: usize = 4096;
 /// A string or vector may keep this much unused capacity, plus its own length, while it is queued.
 const SPARE_CAPACITY_MAX: usize = 64;
 
@@ -17,7 +15,8 @@ pub trait Plain: Clone {
     /// Returns the length of the value in [`Encoding::Named`](super::Encoding::Named), in bytes.
     fn encoded_len(&self) -> usize;
 
-    /// Frees memory that the encoded length doesn't account for.
+    /// Frees memory that the encoded length doesn't account for. It copies the value, because an allocator may keep a whole
+    /// block that is shrunk in place.
     #[inline]
     fn free_spare(&mut self) {}
 }
@@ -113,7 +112,7 @@ impl Plain for String {
     #[inline]
     fn free_spare(&mut self) {
         if self.capacity() > 2 * self.len() + SPARE_CAPACITY_MAX {
-            self.shrink_to_fit();
+            *self = self.as_str().to_owned();
         }
     }
 }
@@ -130,7 +129,7 @@ impl Plain for Vec<u8> {
     #[inline]
     fn free_spare(&mut self) {
         if self.capacity() > 2 * self.len() + SPARE_CAPACITY_MAX {
-            self.shrink_to_fit();
+            *self = self.as_slice().to_owned();
         }
     }
 }
@@ -143,9 +142,14 @@ impl Plain for Bytes {
 
     #[inline]
     fn free_spare(&mut self) {
-        if self.len() <= COPIED_LEN_MAX {
-            *self = Self::copy_from_slice(self);
-        }
+        // It may be a slice that keeps a far larger buffer alive. Only its last owner can find that out.
+        *self = match std::mem::take(self).try_into_mut() {
+            Ok(mut own) => {
+                let has_spare = own.try_reclaim(own.len() + SPARE_CAPACITY_MAX + 1);
+                if has_spare { Self::copy_from_slice(&own) } else { own.freeze() }
+            }
+            Err(shared) => Self::copy_from_slice(&shared),
+        };
     }
 }
 

@@ -24,6 +24,11 @@ pub struct Fence {
 }
 
 impl Fence {
+    /// The generation and the epoch as one number, which is greater for each later fence of the partition.
+    pub fn rank(&self) -> u128 {
+        u128::from(self.generation.0) << 64 | u128::from(self.epoch.0)
+    }
+
     /// True if this fence invalidates `other`.
     pub fn supersedes(&self, other: &Self) -> bool {
         self.partition == other.partition && (self.generation, self.epoch) > (other.generation, other.epoch)

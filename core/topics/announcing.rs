@@ -39,6 +39,11 @@ impl Announced<'_> {
                 let value = self.groups.get(group).and_then(|members| members.get(&member));
                 packet::put_member(into, group, *actor, value);
             }
+            AnnouncementKey::Retainer(topic) => {
+                if let Some(retainer) = self.topics.get(topic).and_then(TopicState::own_retainer) {
+                    packet::put_retainer(into, topic.as_str(), retainer);
+                }
+            }
         }
     }
 }
@@ -113,6 +118,7 @@ impl Exchange {
             let own = members.keys().filter(|member| member.node == self.this);
             own.map(|member| AnnouncementKey::Member(group.clone(), member.actor))
         });
-        topics.chain(own).collect()
+        let retained = self.topics.iter().filter(|(_, state)| state.own_retainer().is_some());
+        topics.chain(own).chain(retained.map(|(topic, _)| AnnouncementKey::Retainer(topic.clone()))).collect()
     }
 }

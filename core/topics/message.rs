@@ -18,8 +18,43 @@ pub struct Message {
     pub publisher: NodeBoot,
     /// True if the publisher retains the message for later subscribers.
     pub retained: bool,
+    /// The actor that has retained the message, if it was one that moves between nodes.
+    pub retainer: Option<Retainer>,
     /// The content.
     pub body: Bytes,
+}
+
+/// One instance of an actor that retains a value. The value replaces those of the actor's earlier instances, on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retainer {
+    /// A hash of the actor's name.
+    pub actor: u64,
+    /// The fencing token of the instance, which is greater for each later instance.
+    pub fence: u128,
+}
+
+impl Retainer {
+    /// Returns whether the other is an earlier instance of the same actor.
+    pub const fn supersedes(self, other: Self) -> bool {
+        self.actor == other.actor && self.fence > other.fence
+    }
+}
+
+/// Whether the publishing node keeps a message for later subscribers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// It doesn't.
+    None,
+    /// As the node's own value.
+    ByNode,
+    /// As the value of an actor.
+    ByActor(Retainer),
+}
+
+impl From<bool> for Retention {
+    fn from(retains: bool) -> Self {
+        if retains { Self::ByNode } else { Self::None }
+    }
 }
 
 /// Event for a subscriber. All subscribers of one node share each message.

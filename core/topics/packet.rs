@@ -4,16 +4,17 @@
 //! batch:  stream (u64) · number (u64) · entries
 //! entry:  1 Subscribers  subscription (u64) · count (u32) · topic   number of subscribers on this node; 0: none left
 //!         2 Member       present (u8) · actor (u64) · group         an actor of this node joined or left a group
-//!         3 Message      flags (u8) · series (u64) · number (u64) · topic · body
+//!         3 Message      flags (u8) · series (u64) · number (u64) · retainer, if flagged · topic · body
 //!         4 Position     retains (u8) · series (u64) · number (u64) · topic    position of the latest message so far
 //!         5 RoomEntry    present (u8) · number (u64) · room · value      as Member, with a value
+//!         6 Retainer     actor (u64) · fence (u128) · topic          the instance of an actor that retains this node's value
 //! reply:  0 Accepted     a count (u32) for each message that requested one
 //!         1 Restart      start a new stream: this was not the next batch
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{GroupKey, Position};
+use super::{GroupKey, Position, Retainer};
 use crate::cluster::topics::{MESSAGE_LEN_MAX, TOPIC_LEN_MAX};
 use crate::names::Name;
 
@@ -25,6 +26,7 @@ const MEMBER: u8 = 2;
 const MESSAGE: u8 = 3;
 const POSITION: u8 = 4;
 const ROOM_ENTRY: u8 = 5;
+const RETAINER: u8 = 6;
 
 const ACCEPTED: u8 = 0;
 const RESTART: u8 = 1;
@@ -35,6 +37,8 @@ const RETAINED: u8 = 1;
 const WANTS_COUNT: u8 = 2;
 /// The message was published earlier, and is sent for new subscribers.
 const REPEATED: u8 = 4;
+/// A retainer follows the number. Like the entry [`RETAINER`], it needs the cluster's version 0.2.0.
+const HAS_RETAINER: u8 = 8;
 
 /// Maximum length of a body that is copied out of its batch. A short message in a queue would otherwise keep the whole
 /// batch in memory.
@@ -51,6 +55,7 @@ pub(super) enum PacketEntry {
     Member { group: GroupKey, actor: u64, value: Option<Bytes> },
     Message(MessageEntry),
     Position { topic: String, retains: bool, series: u64, number: u64 },
+    Retainer { topic: String, retainer: Retainer },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +66,7 @@ pub(super) struct MessageEntry {
     pub(super) retained: bool,
     pub(super) wants_count: bool,
     pub(super) repeated: bool,
+    pub(super) retainer: Option<Retainer>,
     pub(super) series: u64,
     pub(super) number: u64,
 }
@@ -87,6 +93,7 @@ pub(super) struct MessageFlags {
     pub(super) retained: bool,
     pub(super) wants_count: bool,
     pub(super) repeated: bool,
+    pub(super) retainer: Option<Retainer>,
 }
 
 pub(super) fn put_header(into: &mut BytesMut, stream: u64, number: u64) {
@@ -134,10 +141,14 @@ pub(super) fn encode_message(
     entry.put_u8(
         flag(flags.retained, RETAINED)
             | flag(flags.wants_count, WANTS_COUNT)
-            | flag(flags.repeated, REPEATED),
+            | flag(flags.repeated, REPEATED)
+            | flag(flags.retainer.is_some(), HAS_RETAINER),
     );
     entry.put_u64_le(series);
     entry.put_u64_le(number);
+    if let Some(retainer) = flags.retainer {
+        put_instance(&mut entry, retainer);
+    }
     put_topic(&mut entry, topic);
     entry.put_u32_le(u32::try_from(body.len()).unwrap_or(u32::MAX));
     entry.put_slice(body);
@@ -152,6 +163,22 @@ pub(super) fn encode_position(topic: &str, retains: bool, Position { series, num
     entry.put_u64_le(number);
     put_topic(&mut entry, topic);
     entry.freeze()
+}
+
+pub(super) fn put_retainer(into: &mut BytesMut, topic: &str, retainer: Retainer) {
+    into.put_u8(RETAINER);
+    put_instance(into, retainer);
+    put_topic(into, topic);
+}
+
+fn put_instance(into: &mut BytesMut, Retainer { actor, fence }: Retainer) {
+    into.put_u64_le(actor);
+    into.put_u128_le(fence);
+}
+
+fn read_instance(batch: &mut Bytes) -> Result<Retainer, PacketError> {
+    let actor = batch.try_get_u64_le().map_err(|_| CUT_OFF)?;
+    Ok(Retainer { actor, fence: batch.try_get_u128_le().map_err(|_| CUT_OFF)? })
 }
 
 /// Writes a topic's name, which has at most 255 bytes.
@@ -196,6 +223,7 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<PacketEntry>, Packe
             let flags = flags(batch)?;
             let series = number(batch)?;
             let number = number(batch)?;
+            let retainer = if flags & HAS_RETAINER == 0 { None } else { Some(read_instance(batch)?) };
             let topic_len = usize::from(batch.try_get_u8().map_err(|_| CUT_OFF)?);
             let mut ahead = batch.get(topic_len..).unwrap_or_default();
             let body_len = ahead.try_get_u32_le().map_err(|_| CUT_OFF)? as usize;
@@ -214,6 +242,7 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<PacketEntry>, Packe
                 retained,
                 wants_count,
                 repeated,
+                retainer,
                 series,
                 number,
             })
@@ -224,6 +253,7 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<PacketEntry>, Packe
             let number = number(batch)?;
             PacketEntry::Position { retains, series, number, topic: read_topic(batch)? }
         }
+        RETAINER => PacketEntry::Retainer { retainer: read_instance(batch)?, topic: read_topic(batch)? },
         _ => return Err(PacketError("an unknown entry")),
     }))
 }

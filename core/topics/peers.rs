@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use super::announcing::Announced;
 use super::packet::{self, BatchReply, MessageEntry, PacketEntry};
-use super::queue::{Batch, BatchId, MessageQueue, Rejection};
+use super::queue::{AnnouncementKey, Batch, BatchId, MessageQueue, Rejection};
 use super::{
     Action, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
-    RemoteValue,
+    RemoteValue, Retainer,
 };
 use crate::cluster::topics::{Presence, Topic};
 use crate::ids::{NodeBoot, NodeName};
@@ -232,6 +232,9 @@ impl Exchange {
                     let count = self.handle_message(from, &message, &mut actions)?;
                     counts.extend(wants_count.then(|| u32::try_from(count).unwrap_or(u32::MAX)));
                 }
+                PacketEntry::Retainer { topic, retainer } => {
+                    self.handle_retainer(&topic, retainer, &mut actions)
+                }
                 PacketEntry::Position { topic, retains, series, number } => {
                     self.handle_position(from, &topic, retains, Position { series, number }, &mut actions);
                 }
@@ -262,6 +265,19 @@ impl Exchange {
         let previous = remote_subscribers.insert(node.clone(), RemoteSubscribers { subscription, count });
         if previous.is_none_or(|previous| previous.subscription != subscription) {
             actions.extend(self.schedule_topic(&topic, std::slice::from_ref(node)));
+        }
+    }
+
+    /// Another node retains the value of this instance. Of two instances of one actor, the earlier one loses its value.
+    fn handle_retainer(&mut self, topic: &str, theirs: Retainer, actions: &mut Vec<Action>) {
+        let Some((topic, state)) = self.topics.get_key_value(topic) else { return };
+        let Some(own) = state.own_retainer() else { return };
+
+        let topic = topic.clone();
+        if theirs.supersedes(own) {
+            actions.extend(self.handle_release(&topic));
+        } else if own.supersedes(theirs) {
+            self.announce(&AnnouncementKey::Retainer(topic), actions);
         }
     }
 
@@ -300,7 +316,13 @@ impl Exchange {
             return Ok(count);
         }
 
+        // The earlier instance's node may not know yet that its value was replaced.
+        if entry.retainer.is_some_and(|retainer| !state.admit(retainer)) {
+            return Ok(count);
+        }
+
         let message = Arc::new(Message {
+            retainer: entry.retainer,
             topic: topic.clone(),
             publisher: from.clone(),
             retained: entry.retained,

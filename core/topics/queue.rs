@@ -27,6 +27,8 @@ const EXPRESS_MAX: usize = 4096;
 pub(super) enum AnnouncementKey {
     Topic(Topic),
     Member(GroupKey, u64),
+    /// The actor that retains this node's value on the topic.
+    Retainer(Topic),
 }
 
 impl AnnouncementKey {

@@ -196,6 +196,7 @@ async fn start_node(
         jobs,
         json: application.json,
         http_routers: Arc::<HttpOptions>::clone(&http_options),
+        is_simulated,
         has_http_port: http.is_some(),
         http_seeds,
         resources,

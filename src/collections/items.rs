@@ -344,8 +344,7 @@ fn change_len(row: &Row) -> usize {
 
 pub(super) fn encode_item<T: Serialize + DeserializeOwned>(key: &[u8], item: &T) -> Result<Row> {
     let encode = || {
-        let bytes = encoding::encode(item).map_err(|err| format!("an item cannot be encoded: {err}"))?;
-        encoding::decode::<T>(&bytes).map_err(|err| format!("an item would not read back: {err}"))?;
+        let bytes = encoding::store(item).map_err(|err| format!("an item {err}"))?;
         checked_row(key, &bytes).map_err(|err| err.to_string())
     };
     binding::with(Binding::None, encode).0.map_err(Error::invalid)

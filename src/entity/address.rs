@@ -12,6 +12,7 @@ use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
+use tumen_core::wire::stable_hash;
 
 use crate::error::{Error, Result};
 use crate::message::{KeyedContent, NamedMessage, named_body};
@@ -81,7 +82,10 @@ impl EntityAddress {
             self.condition.write(buffer);
             message.write_named(buffer)
         });
-        body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))
+        let mut body =
+            body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))?;
+        self.node.message_sender().outgoing().charge_body(&mut body, || stable_hash(key.as_bytes()))?;
+        Ok(body)
     }
 
     /// Sends a request to the primary.

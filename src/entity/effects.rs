@@ -76,9 +76,8 @@ impl<E: Entity> Effects<'_, E> {
         let incarnation = (P::IS_AWAITED || P::EMITS).then(|| cx.scope.prepare_for_result()).transpose()?;
         let incarnation = incarnation.map(|incarnation| incarnation.to_string());
         let (awaited_by, emits_for) = if P::IS_AWAITED { (incarnation, None) } else { (None, incarnation) };
-        let body = encoding::encode(&Started { id, awaited_by, emits_for, parameters }).map_err(|err| {
-            Error::invalid(format!("the effect {} cannot be encoded: {err}; nothing changed", P::NAME))
-        })?;
+        let body = encoding::store(&Started { id, awaited_by, emits_for, parameters })
+            .map_err(|err| Error::invalid(format!("the effect {} {err}; nothing changed", P::NAME)))?;
         let posted = Posted {
             to: &effects::receiver(P::NAME, id.as_u128(), cx.key()),
             message: MessageId::of(P::NAME).in_encoding(Encoding::Named),
@@ -252,13 +251,10 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
     if effect.awaited_by.is_none() {
         return Ok(None);
     }
-    // A result that doesn't read back would never reach the entity.
-    let encoded = encoding::encode(&Finished { effect, result })
-        .and_then(|body| encoding::decode::<Finished<P>>(&body).map(|_| body));
-    let reason = match encoded {
+    let reason = match encoding::store(&Finished { effect, result }) {
         Ok(body) if body.len() <= started.len() + MESSAGE_LEN_MAX => return Ok(Some(body.into())),
         Ok(_) => format!("it has more than {MESSAGE_LEN_MAX} bytes"),
-        Err(reason) => reason.to_string(),
+        Err(reason) => format!("it {reason}"),
     };
     Err(EffectError::Fatal(format!(
         "the effect {} has run, but its result cannot be stored: {reason}",

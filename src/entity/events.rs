@@ -12,7 +12,7 @@ use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery};
 use crate::error::{Error, Result};
 use crate::json::{JsonError, untyped};
-use crate::message::{Message, decode, named_body};
+use crate::message::{Message, decode};
 use crate::methods::advice::Declared;
 use crate::node::entities::entity_events::Watched;
 use crate::node::{ReplyBody, read_named_reply};
@@ -149,8 +149,9 @@ impl<E: EntityEvents> EntityRef<E> {
 }
 
 pub(super) fn encode_event<E: EntityEvents>(event: &E::Event) -> Result<Bytes> {
-    named_body(&|buffer| encoding::encode_into(event, buffer))
-        .map_err(|err| Error::invalid(format!("an event of {} cannot be encoded: {err}", E::KIND)))
+    let stored =
+        encoding::store(event).map_err(|err| Error::invalid(format!("an event of {} {err}", E::KIND)))?;
+    Ok(stored.into())
 }
 
 /// Converts a stored event into JSON.

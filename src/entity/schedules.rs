@@ -15,7 +15,7 @@ use tumen_core::partitions::request::MessageId;
 use super::context::EntityContext;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
-use crate::message::{Message, encode_named};
+use crate::message::{Message, store};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
 
@@ -117,8 +117,8 @@ impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
 
         Kind::new(name)
             .map_err(|reason| Error::invalid(not_set(format!("its name is invalid: {reason}"))))?;
-        let body = encode_named(&message)
-            .map_err(|reason| Error::invalid(not_set(format!("its message {reason}"))))?;
+        let body =
+            store(&message).map_err(|reason| Error::invalid(not_set(format!("its message {reason}"))))?;
         let stored = format!("{PREFIX}{name}/{}/{}", BASE64URL_NOPAD.encode(&body), M::name());
         if stored.len() > STORED_LEN_MAX {
             return Err(Error::invalid(not_set(

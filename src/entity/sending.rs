@@ -17,7 +17,7 @@ use super::context::EntityContext;
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result, TypedError};
-use crate::message::{KeyedContent, Message, NamedMessage, named_body};
+use crate::message::{KeyedContent, Message};
 use crate::node::Node;
 
 /// A message that entities of the kind `E` handle. This trait is implemented automatically for each message
@@ -98,15 +98,19 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    fn of(
+    fn of<M: Message>(node: &Node, kind: &str, key: &str, condition: Condition, message: &M) -> Result<Self> {
+        Self::of_encoded(node, kind, key, condition, M::name(), encoding::store(message))
+    }
+
+    fn of_encoded(
         node: &Node,
         kind: &str,
         key: &str,
         condition: Condition,
-        message: &dyn NamedMessage,
+        name: &'static str,
+        encoded: Result<Vec<u8>, encoding::StoreError>,
     ) -> Result<Self> {
         node.entity_client().check_entity(kind, key)?;
-        let name = message.message_type().name;
         let id = node.message_sender().message_id(name, Encoding::Named);
         if node.entity_client().entity_kinds().get(kind).is_ok_and(|own| !own.code.handles(id)) {
             return Err(Error::runtime_rejection(format!(
@@ -114,13 +118,11 @@ impl Outgoing {
             )));
         }
 
-        let body = named_body(&|buffer| {
-            condition.write(buffer);
-            message.write_named(buffer)
-        });
-        let body =
-            body.map_err(|err| Error::invalid(format!("the message {name:?} cannot be encoded: {err}")))?;
-        Ok(Self { to: [kind, "/", key].concat(), message: id, name, body })
+        let encoded = encoded.map_err(|err| Error::invalid(format!("the message {name:?} {err}")))?;
+        let mut body = Vec::with_capacity(encoded.len());
+        condition.write(&mut body);
+        body.extend_from_slice(&encoded);
+        Ok(Self { to: [kind, "/", key].concat(), message: id, name, body: body.into() })
     }
 
     fn posted(&self, delay: Duration) -> Posted<'_> {

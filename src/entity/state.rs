@@ -44,9 +44,6 @@ trait Slot {
     /// Decodes a state of the present version.
     fn decode(&mut self, bytes: &[u8]) -> Result<Reading, encoding::Error>;
 
-    /// Decodes a state that this version has just written.
-    fn read_back(&mut self, bytes: &[u8]) -> Result<(), encoding::Error>;
-
     fn migrate(&mut self, version: u32, stored: StoredState<'_>) -> Result<(), Error>;
 
     fn encode(&self) -> Result<Vec<u8>, encoding::Error>;
@@ -57,24 +54,24 @@ trait Slot {
 #[derive(Clone, Copy)]
 struct StateType {
     version: u32,
-    checks_read_back: bool,
+    /// `None` if the kind has turned the check off.
+    reread: Option<Reread>,
     rewrite: Rewrite,
 }
 
 impl<E: Entity> Slot for Option<E> {
     fn state_type(&self) -> StateType {
-        StateType { version: E::STATE_VERSION, checks_read_back: E::CHECKS_READ_BACK, rewrite: rewrite::<E> }
+        StateType {
+            version: E::STATE_VERSION,
+            reread: E::CHECKS_READ_BACK.then_some(encoding::reread::<E>),
+            rewrite: rewrite::<E>,
+        }
     }
 
     fn decode(&mut self, bytes: &[u8]) -> Result<Reading, encoding::Error> {
         let (state, reading) = decode_state(bytes)?;
         *self = Some(state);
         Ok(reading)
-    }
-
-    fn read_back(&mut self, bytes: &[u8]) -> Result<(), encoding::Error> {
-        *self = Some(encoding::decode(bytes)?);
-        Ok(())
     }
 
     fn migrate(&mut self, version: u32, stored: StoredState<'_>) -> Result<(), Error> {
@@ -90,6 +87,8 @@ impl<E: Entity> Slot for Option<E> {
         *self = None;
     }
 }
+
+type Reread = fn(&[u8]) -> Result<Option<Vec<u8>>, encoding::Error>;
 
 const FILLED: &str = "a state was decoded into the slot";
 
@@ -261,13 +260,12 @@ pub(super) fn write<E: Entity>(
     stored: Option<&EntityRecord>,
     surplus: &Surplus,
 ) -> Result<EncodedState, WriteStateError> {
-    write_with(&|| encoding::encode(state), &mut None::<E>, scope, stored, surplus)
+    write_with(&|| encoding::encode(state), None::<E>.state_type(), scope, stored, surplus)
 }
 
-/// `spare` is an empty slot for the same type of state.
 fn write_with(
     encode: &dyn Fn() -> Result<Vec<u8>, encoding::Error>,
-    spare: &mut dyn Slot,
+    state_type: StateType,
     scope: &EntityScope,
     stored: Option<&EntityRecord>,
     surplus: &Surplus,
@@ -275,7 +273,7 @@ fn write_with(
     let mut saving = binding::saving(&scope.table, surplus.seen.get().cloned(), encode)
         .map_err(WriteStateError::Unwritable)?;
     // This comes first, because it changes the items and may add handles that `check_collections` must keep.
-    binding::unread(|| complete(spare, &mut saving, stored, surplus))?;
+    binding::unread(|| complete(state_type, &mut saving, stored, surplus))?;
     let mut saved = saving.saved;
     saved.items = saving.changed.iter().map(ChangedItems::encode).collect();
     if !saved.collections.is_empty() || stored.is_some_and(EntityRecord::has_collections) {
@@ -310,20 +308,22 @@ fn check_collections(saved: &mut EncodedState, stored: Option<&EntityRecord>) ->
 
 /// Checks an encoded state, and adds the stored data that this version doesn't know to it and its changed items.
 fn complete(
-    spare: &mut dyn Slot,
+    state_type: StateType,
     saving: &mut Saving,
     stored: Option<&EntityRecord>,
     surplus: &Surplus,
 ) -> Result<(), WriteStateError> {
-    let StateType { version, checks_read_back, rewrite } = spare.state_type();
+    let StateType { version, reread, rewrite } = state_type;
     let Saving { saved, changed, seen, .. } = saving;
     // This precedes every return, so that the next handler doesn't inherit the items that this one has read.
     let seen = seen.take().map(|seen| surplus.seen.get_or_init(|| seen).take()).unwrap_or_default();
     let stored = stored.filter(|stored| stored.version() == version).map(EntityRecord::state);
     let is_unchanged = stored == Some(&saved.bytes[..]);
 
-    if checks_read_back && !is_unchanged {
-        check_read_back(spare, saved)?;
+    if let Some(reread) = reread
+        && !is_unchanged
+    {
+        check_read_back(reread, saved)?;
     }
 
     if is_unchanged && changed.is_empty() || !surplus.has_unknown.get() && !seen.has_unknown(changed) {
@@ -353,12 +353,14 @@ fn complete(
     Ok(())
 }
 
-fn check_read_back(spare: &mut dyn Slot, saved: &EncodedState) -> Result<(), WriteStateError> {
-    let (decoded, held) = binding::counting(|| spare.read_back(&saved.bytes));
-    spare.clear();
-    if let Err(err) = decoded {
-        return Err(WriteStateError::NoReadBack(err));
-    }
+fn check_read_back(reread: Reread, saved: &EncodedState) -> Result<(), WriteStateError> {
+    let mut held = 0;
+    let checked = encoding::check_read_back(&saved.bytes, &mut |bytes| {
+        let rewritten;
+        (rewritten, held) = binding::counting(|| reread(bytes));
+        if held < saved.collections.len() { rewritten.map(|_| None) } else { rewritten }
+    });
+    checked.map_err(WriteStateError::NoReadBack)?;
     if held < saved.collections.len() {
         return Err(WriteStateError::LosesCollection);
     }

@@ -72,6 +72,10 @@ pub trait Child: Sized + Send + 'static {
         handlers
     }
 
+    /// `true` if [`Self::Args`] are the parameters of `start`, each with a name. Only for the macro.
+    #[doc(hidden)]
+    const HAS_PARAMETERS: bool = false;
+
     /// Writes each argument under the name of its parameter. Only for the macro.
     #[doc(hidden)]
     fn write_child_args(args: &Self::Args, writer: &mut ArgsWriter) -> Result<(), String> {

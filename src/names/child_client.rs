@@ -276,15 +276,23 @@ impl<'a, C> ChildCalls<'a, C> {
         count_key(self.0);
         let options = node.partition_client().declared(M::CALL_DEADLINE, *options);
         if let Some(child) = local_child::<M>(node, address, &options) {
-            let prepared = node.message_sender().prepare_local(message, options.idempotent);
+            let prepared =
+                node.message_sender().prepare_local_call(message, address.name_bytes(), options.idempotent);
             return Either::Left(
                 call_local(node, address, child, prepared, options).map(read_local::<M::Reply>),
             );
         }
 
-        let prepared = node.name_client().prepare(&message);
+        let prepared = node.name_client().prepare(address.name_bytes(), &message);
         drop(message);
         Either::Right(call_prepared(node, address, prepared, options).map(read_reply::<M::Reply>))
+    }
+}
+
+impl Address {
+    /// The name, or nothing if it is invalid.
+    fn name_bytes(&self) -> &[u8] {
+        self.name.as_ref().map_or(&[], Name::as_bytes)
     }
 }
 

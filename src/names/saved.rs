@@ -49,8 +49,8 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// This instance has been replaced, the value is too large, or a member's version is too old for saved
-    /// state. In these cases, nothing was saved. After a timeout, the value may have been saved, but it never
+    /// This instance has been replaced, the value is too large, or its type wouldn't read it back as it was
+    /// written. In these cases, nothing was saved. After a timeout, the value may have been saved, but it never
     /// overwrites a later value.
     pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
         self.saved_state().save(state)
@@ -89,14 +89,16 @@ impl SavedState {
     /// # Errors
     /// As [`ChildContext::save`].
     pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
-        let encoded = encoding::encode(state).and_then(|changed| {
-            match self.node.names().table().saved_state(&self.name) {
-                Some(stored) if encoding::decode::<T>(&stored).is_ok() => {
-                    encoding::keep_unknown(&stored, changed, encoding::rewrite::<T>)
+        let encoded =
+            encoding::store(state).map_err(|err| format!("it {err}")).and_then(|changed| {
+                match self.node.names().table().saved_state(&self.name) {
+                    Some(stored) if encoding::decode::<T>(&stored).is_ok() => {
+                        encoding::keep_unknown(&stored, changed, encoding::rewrite::<T>)
+                            .map_err(|err| err.to_string())
+                    }
+                    _ => Ok(changed),
                 }
-                _ => Ok(changed),
-            }
-        });
+            });
         let sequence = self.saves.fetch_add(1, Ordering::Relaxed);
         Box::pin(self.clone().send(encoded, sequence))
     }
@@ -113,8 +115,8 @@ impl SavedState {
         })
     }
 
-    async fn send(self, encoded: Result<Vec<u8>, encoding::Error>, sequence: u64) -> Result<()> {
-        let state = encoded.map_err(|err| self.rejection(&err.to_string()))?;
+    async fn send(self, encoded: Result<Vec<u8>, String>, sequence: u64) -> Result<()> {
+        let state = encoded.map_err(|err| self.rejection(&err))?;
         if state.len() > VALUE_LEN_MAX {
             let len = state.len();
             return Err(self.rejection(&format!(

@@ -29,7 +29,7 @@ pub use self::times::{Schedule, ScheduledRun};
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
 use crate::error::{Error, Result};
-use crate::message::{AnyHandler, Message, encode_named};
+use crate::message::{AnyHandler, Message, store};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
 
@@ -128,7 +128,7 @@ impl<C> ChildContext<C> {
     where
         C: Receive<M>,
     {
-        let body = encode_named(&message).map_err(|err| format!("its message {err}"));
+        let body = store(&message).map_err(|err| format!("its message {err}"));
         drop(message);
         body.and_then(|body| {
             let message =

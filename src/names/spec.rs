@@ -264,8 +264,11 @@ impl ChildSpec {
     /// Returns the same for the kind `C` with these arguments.
     pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Specification, Bytes)> {
         let kind = kind_of::<C>().map_err(Error::runtime_rejection)?;
-        let args = arguments::write::<C>(args)
-            .map_err(|err| Error::runtime_rejection(format!("the child's arguments {err}")))?;
+        let args = arguments::write::<C>(args).map_err(|err| {
+            Error::runtime_rejection(format!(
+                "the child's arguments were rejected, and nothing changed: {err}"
+            ))
+        })?;
         self.of(kind, args)
     }
 }

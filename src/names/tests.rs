@@ -214,9 +214,9 @@ fn arguments_are_read_from_json_and_bounded() {
     assert_eq!((kind.read_args)(r#""a""#).unwrap(), arguments::write::<Echo>(&"a".into()).unwrap());
     assert!((kind.read_args)("7").is_err());
     let spec = |len: usize| ChildSpec::new().of_child::<Echo>(&"a".repeat(len));
-    assert!(spec(VALUE_LEN_MAX - 8).is_ok());
+    assert!(spec(VALUE_LEN_MAX - 40).is_ok());
     let Err(Error::Name(NameFailure::Refused(Refused::TooLong(len)))) = spec(VALUE_LEN_MAX) else { panic!() };
-    assert_eq!(len, VALUE_LEN_MAX + 8);
+    assert!((VALUE_LEN_MAX..VALUE_LEN_MAX + 40).contains(&len), "{len}");
 }
 
 #[test]

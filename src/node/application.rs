@@ -134,6 +134,10 @@ impl UnwindSafe for OwnNode {}
 impl RefUnwindSafe for OwnNode {}
 
 impl OwnNode {
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.0.as_ref().is_some_and(|node| node.inner.is_simulated)
+    }
+
     pub(crate) const fn get(&self) -> &Node {
         self.0.as_ref().expect("a node outlives the start of its actors")
     }

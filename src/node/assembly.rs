@@ -89,6 +89,7 @@ pub(crate) struct Ingredients {
     /// The cluster port.
     pub(crate) listener: Option<std::net::TcpListener>,
     pub(crate) listeners: Callbacks,
+    pub(crate) is_simulated: bool,
     pub(crate) node_cell: NodeCell,
 }
 
@@ -113,6 +114,7 @@ impl Node {
             secrets,
             listener,
             listeners,
+            is_simulated,
             node_cell,
         } = ingredients;
 
@@ -168,6 +170,7 @@ impl Node {
         let lines = WaitChannels::new(partitions.clone());
         let subjects = DeclaredTarget::all(&singletons, &sets);
         let inner = Inner {
+            is_simulated,
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
             exchange: ExchangeGate::new(runtime.clone()),
             orders: NodeOrders::new(cluster.clone()),

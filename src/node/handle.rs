@@ -80,6 +80,8 @@ pub struct Node {
 }
 
 pub(super) struct Inner {
+    /// True in a test cluster.
+    pub(super) is_simulated: bool,
     pub(super) config: Arc<Config>,
     pub(super) runtime: Runtime,
     pub(super) cluster: ClusterClient,

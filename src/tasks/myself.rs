@@ -9,7 +9,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::MessageId;
 
 use crate::error::{Error, Result};
-use crate::message::{Message, encode_named};
+use crate::message::{Message, store};
 use crate::node::{ReplyBody, read_named_reply};
 
 /// A reference to one instance of the worker, child or entity `A`, for its tasks. `cx.myself()` returns it.
@@ -134,7 +134,7 @@ fn id_of<M: Message>() -> MessageId {
 }
 
 fn body_of<M: Message>(message: M) -> Result<Bytes> {
-    let body = encode_named(&message);
+    let body = store(&message);
     drop(message);
     body.map_err(|err| Error::runtime_rejection(format!("the message {:?} {err}", M::name())))
 }

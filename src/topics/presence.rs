@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::codec;
 use tumen_actors::topics::{FeedEvent, ROOM_ENTRIES_MAX, RoomEntry};
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding;
 use tumen_core::names::{ActorAddress, Name};
 use tumen_core::topics::{ChangeKind, GroupKey, Members};
 
@@ -165,7 +165,7 @@ impl<T> Presence<T> {
     }
 }
 
-impl<T: Serialize> Tracked<T> {
+impl<T: Serialize + DeserializeOwned> Tracked<T> {
     /// Replaces the entry's value. If you make several updates in quick succession, other nodes may see only
     /// the last one. Setting the same value again causes no event.
     ///
@@ -211,10 +211,9 @@ fn node_is_full() -> Error {
     )
 }
 
-fn encode(key: &str, value: impl Serialize) -> Result<Bytes> {
-    // Each node that knows rooms reads the names of fields.
-    let value = codec::try_pack_in(Encoding::Named, &value, VALUE_LEN_MAX);
-    pack(key, value.map_err(|err| err.to_string()))
+fn encode(key: &str, value: impl Serialize + DeserializeOwned) -> Result<Bytes> {
+    let stored = encoding::store(&value).map_err(|err| err.to_string());
+    pack(key, stored.and_then(|body| codec::named_frame(&body, VALUE_LEN_MAX).map_err(|err| err.to_string())))
 }
 
 fn pack(key: &str, value: Result<Bytes, String>) -> Result<Bytes> {
@@ -226,7 +225,7 @@ fn pack(key: &str, value: Result<Bytes, String>) -> Result<Bytes> {
     };
     let value = value.map_err(|err| {
         Error::invalid(format!(
-            "the entry's value cannot be encoded: {err}; nothing changed; use a value of at most {VALUE_LEN_MAX} bytes"
+            "the entry's value was rejected: {err}; nothing changed; use a value of at most {VALUE_LEN_MAX} bytes"
         ))
     })?;
     Ok([&[key_len], key.as_bytes(), &value].concat().into())

@@ -1,11 +1,12 @@
 //! A replicated worker without its type, so that the code that keeps unknown data is compiled once for all kinds.
 
 use bytes::Bytes;
+use tumen_actors::calls::MachineError;
 use tumen_core::encoding::{self, Encoding, Rewrites, rewrite};
 
 use super::replicated::{Replicated, encoding_of};
 use crate::error::Result;
-use crate::stored_state::with_encoding;
+use crate::stored_state::{Reading, expect_len, with_encoding};
 
 /// The state of a replicated worker.
 pub(super) trait AnyState {
@@ -26,6 +27,13 @@ pub(super) trait AnyState {
 
     /// Calls [`Replicated::snapshot`].
     fn write_snapshot(&self) -> Result<Bytes>;
+
+    /// The same in [`Self::state_encoding`], unless the snapshot wouldn't read back. The reading is `None` for a worker with its
+    /// own format.
+    fn write_checked_snapshot(&self) -> (Result<Bytes, MachineError>, Option<Reading>);
+
+    /// The [`Reread`](encoding::Reread) of a snapshot with field names.
+    fn reread_snapshot(&self, snapshot: &[u8]) -> Result<Option<Vec<u8>>>;
 
     /// Restores a state of this kind, and writes it again.
     fn rewrite_snapshot(&self, snapshot: &[u8]) -> Result<Bytes>;
@@ -64,7 +72,38 @@ impl<W: Replicated> AnyState for W {
         self.snapshot()
     }
 
+    fn write_checked_snapshot(&self) -> (Result<Bytes, MachineError>, Option<Reading>) {
+        let (written, reading) = with_encoding(self.state_encoding(), || self.snapshot());
+        let checked = written.map_err(MachineError::unwritable).and_then(|snapshot| {
+            if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
+                check_snapshot(self, &snapshot)?;
+            }
+            Ok(snapshot)
+        });
+        (checked, reading)
+    }
+
+    fn reread_snapshot(&self, snapshot: &[u8]) -> Result<Option<Vec<u8>>> {
+        let (restored, reading) = with_encoding(Encoding::Named, || W::restore(snapshot));
+        let restored = restored?;
+        // tumen can't compare the bytes of a worker's own format.
+        if reading.is_none_or(|reading| reading.has_skipped_fields) {
+            return Ok(None);
+        }
+        expect_len(snapshot.len());
+        let (rewritten, _) = with_encoding(Encoding::Named, || restored.snapshot());
+        Ok(Some(rewritten?.into()))
+    }
+
     fn rewrite_snapshot(&self, snapshot: &[u8]) -> Result<Bytes> {
         W::restore(snapshot)?.snapshot()
     }
+}
+
+/// Checks that a snapshot of this worker reads back as it was written.
+pub(super) fn check_snapshot(worker: &dyn AnyState, snapshot: &[u8]) -> Result<(), MachineError> {
+    let checked = encoding::check_read_back(snapshot, &mut |bytes| {
+        worker.reread_snapshot(bytes).map_err(<encoding::Error as serde::de::Error>::custom)
+    });
+    checked.map_err(|err| MachineError::NoReadBack(err.to_string()))
 }

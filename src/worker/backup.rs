@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::message::backup::{
     Part, Parts, ReadParts, UNKNOWN_FIELDS, WriteParts, decode_backup, encode_backup,
 };
+use crate::message::store;
 use crate::message::{EncodeError, check_key};
 use crate::stored_state::Reading;
 
@@ -133,7 +134,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
             continue;
         }
 
-        let change = encode_backup(&change)
+        let change = store(&change)
             .map_err(|err| rejected(format!("the change for the key \"{}\" {err}", key.escape_ascii())))?;
         let len = key.len() + change.len();
         if len > capacity && !page.parts.is_empty() {

@@ -44,6 +44,8 @@ pub struct Context<W> {
     pub(super) changes: Option<ChangeBuffer>,
     /// True if the running handler has committed a change.
     pub(super) has_committed: bool,
+    /// Set in a test cluster, while the state is small.
+    pub(super) checks_each_change: bool,
     /// Key of the present call, if it was sent.
     pub(super) key: Option<Bytes>,
     pub(super) unknown: UnknownData,
@@ -68,6 +70,7 @@ impl<W> Context<W> {
             changes: None,
             key: None,
             has_committed: false,
+            checks_each_change: false,
             has_handler_begun: false,
             is_handling_message: false,
             unknown: UnknownData::NONE,

@@ -7,10 +7,9 @@
 
 use bytes::Bytes;
 use tumen_actors::calls::MergeError;
-use tumen_core::encoding::Encoding;
 
 use super::replicated::Replicated;
-use crate::message::encode;
+use crate::message::store;
 
 /// A replicated worker whose diverged states can be merged without loss. Enable merging in the registration:
 /// `.replicated::<Carts>(|w| w.handles::<Add>().merges())`.
@@ -127,8 +126,6 @@ pub(super) fn merge_changes<W: Merge>(worker: &W, state: &[u8]) -> Result<Vec<By
     let changes = worker.merge(other);
     changes
         .iter()
-        .map(|change| {
-            encode(change, Encoding::Named).map_err(|err| MergeError::Rejected(format!("a change {err}")))
-        })
+        .map(|change| store(change).map_err(|err| MergeError::Rejected(format!("a change {err}"))))
         .collect()
 }

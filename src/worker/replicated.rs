@@ -11,18 +11,22 @@ use std::future::Future;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_actors::calls::ChangeBuffer;
+use tumen_actors::calls::{ChangeBuffer, MachineError};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::table::Row;
 
+use super::any_state::{AnyState, check_snapshot};
 use super::context::Context;
 use super::handle::Worker;
 use crate::error::{Error, Result};
-use crate::message::{Message, decode, encode};
+use crate::message::{Message, encode, store};
 use crate::stored_state::{self, StoredState};
 use crate::tasks::{Answers, AsWorker};
+
+/// Length of a state in bytes above which the test kit no longer checks it after each change.
+const CHECKED_IN_TESTS_LEN_MAX: usize = 16 << 10;
 
 /// A worker whose state is kept on all replicas of its partition.
 ///
@@ -100,9 +104,9 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// changes, increase this number and convert old states in [`Self::migrate`].
     const STATE_VERSION: u32 = 0;
 
-    /// Whether tumen checks that each change can be decoded, before it commits the change. [`Context::commit`] then
-    /// rejects a change that can be written but not read, which would otherwise stop all replicas. Default: `true`.
-    /// Turn the check off only to save the time that it takes.
+    /// Whether tumen checks that changes and states read back as they were written. [`Context::commit`] then rejects such
+    /// a change. A state is checked at each state snapshot. If it fails, tumen keeps the last readable state with all
+    /// changes since, and health reports the field. Default: `true`. Turn the check off only to save the time that it takes.
     const CHECKS_READ_BACK: bool = true;
 
     /// `true` if values of this kind are always encoded without field names, regardless of the members' versions.
@@ -178,9 +182,13 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// followed by [`Self::restore`], which is slow for a large state. Types that implement `Clone` should return a clone.
     ///
     /// # Errors
-    /// The state cannot be encoded or decoded. The partition does not open.
+    /// The state cannot be encoded or decoded. tumen then computes the copy from the last state snapshot and the log.
     fn fork(&self) -> Result<Self> {
-        Self::restore(&self.snapshot()?)
+        let snapshot = self.snapshot()?;
+        if Self::CHECKS_READ_BACK && stored_state::has_default_format() {
+            check_snapshot(self, &snapshot).map_err(|err| Error::rejected(err.to_string()))?;
+        }
+        Self::restore(&snapshot)
     }
 
     /// Called when the worker has become the primary and is about to handle messages. Changes that it commits are logged.
@@ -258,11 +266,9 @@ impl<W: Replicated> Context<W> {
         let encoding = encoding_of::<W>();
         let rejected =
             |reason: &dyn std::fmt::Display| Error::runtime_rejection(format!("a change {reason}"));
-        let mut bytes = encode(&change, encoding).map_err(|reason| rejected(&reason))?;
-        if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
-            decode::<W::Change>(&bytes, encoding)
-                .map_err(|reason| rejected(&format!("would not read back: {reason}")))?;
-        }
+        let is_checked = W::CHECKS_READ_BACK && !W::IS_BUILT_IN;
+        let encoded = if is_checked { store(&change) } else { encode(&change, encoding) };
+        let mut bytes = encoded.map_err(|reason| rejected(&reason))?;
         let mut completed = None;
         if !self.unknown.is_empty() && encoding == Encoding::Named {
             bytes = self
@@ -273,6 +279,9 @@ impl<W: Replicated> Context<W> {
         }
         let committed = changes.commit_in(encoding, bytes, || {
             worker.apply(change);
+            if is_checked && self.checks_each_change {
+                self.checks_each_change = check_in_test(worker);
+            }
             completed.iter().for_each(|change| self.unknown.handle_committed(change));
         });
         self.has_committed |= committed.is_ok();
@@ -330,6 +339,15 @@ impl<W: Replicated> Context<W> {
             Some(changes) => Ok(changes.wait_until_durable().await?),
             None => Ok(()),
         }
+    }
+}
+
+/// Fails a test at the change that makes the state unreadable. Returns whether the state is still small enough to check.
+fn check_in_test(worker: &dyn AnyState) -> bool {
+    match worker.write_checked_snapshot().0 {
+        Ok(snapshot) => snapshot.len() <= CHECKED_IN_TESTS_LEN_MAX,
+        Err(err @ MachineError::NoReadBack(_)) => panic!("after this change of {}, {err}", worker.kind()),
+        Err(_) => false,
     }
 }
 

@@ -164,7 +164,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     }
 
     fn write_state(&self) -> Result<StoredBytes, MachineError> {
-        self.unknown.write_state(&self.worker)
+        self.unknown.write_checked_state(&self.worker)
     }
 
     fn write_known_state(&self) -> Result<StoredBytes, MachineError> {
@@ -201,6 +201,10 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         } else {
             Completeness::Complete
         })
+    }
+
+    fn may_become_unreadable(&self) -> bool {
+        W::CHECKS_READ_BACK && !W::IS_BUILT_IN
     }
 
     fn replay(&self) -> Option<(&StoredBytes, &[Change])> {
@@ -275,6 +279,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         let started = async {
             cx.node = self.node.wait().await;
+            cx.checks_each_change = cx.node.is_simulated();
             worker.on_start(cx).await?;
             worker.on_promote(cx).await.inspect(|()| cx.spawner.commit())
         };

@@ -278,9 +278,23 @@ impl UnknownData {
 
     /// Serialises the present state, with the unknown data that has a place in it.
     pub(super) fn write_state(&self, worker: &dyn AnyState) -> Result<StoredState, MachineError> {
+        let (bytes, reading) = with_encoding(worker.state_encoding(), || worker.write_snapshot());
+        Ok(self.complete_state(worker, bytes.map_err(MachineError::unwritable)?, reading))
+    }
+
+    /// As [`Self::write_state`], unless the state wouldn't read back.
+    pub(super) fn write_checked_state(&self, worker: &dyn AnyState) -> Result<StoredState, MachineError> {
+        let (bytes, reading) = worker.write_checked_snapshot();
+        Ok(self.complete_state(worker, bytes?, reading))
+    }
+
+    fn complete_state(
+        &self,
+        worker: &dyn AnyState,
+        mut bytes: Bytes,
+        reading: Option<Reading>,
+    ) -> StoredState {
         let encoding = worker.state_encoding();
-        let (bytes, reading) = with_encoding(encoding, || worker.write_snapshot());
-        let mut bytes = bytes.map_err(MachineError::unwritable)?;
         if reading.is_some()
             && let Some(kept) = &self.kept
         {
@@ -288,7 +302,7 @@ impl UnknownData {
         }
         let format = (encoding == Encoding::Named)
             .then_some(StateFormat { version: worker.state_version(), encoding });
-        Ok(StoredState { format, bytes })
+        StoredState { format, bytes }
     }
 
     /// The state and the changes that a state snapshot must have in place of the present state.

@@ -175,7 +175,7 @@ impl<W: Worker> WorkerRef<W> {
     {
         let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
         if let Some((key, _)) = local_partition::<W, M>(self) {
-            let prepared = self.node.message_sender().prepare_local(message, options.idempotent);
+            let prepared = self.node.message_sender().prepare_local_call(message, key, options.idempotent);
             let call = self.node.worker_client().call_local(key, &self.route, prepared, options);
             return Either::Left(call.map(read_local::<M::Reply>));
         }

@@ -35,6 +35,8 @@ struct State {
     machine_boot: u64,
     /// Number of operations on files until the process is killed.
     operations_left: Option<u64>,
+    /// Number of durable writes, to stores or files, after which the process is killed.
+    writes_left: Option<u64>,
     /// The work at whose start that count begins.
     interrupted_work: Option<Interruption>,
     /// Time that each durable write takes.
@@ -122,6 +124,24 @@ impl SimulatedDisk {
         drop(interruptions.wait_for(|count| *count > before).await);
     }
 
+    /// Kills the process right after this many further durable writes, and returns once that has happened.
+    pub fn kill_after_writes(&self, writes: u64) -> impl Future<Output = ()> + use<> {
+        let mut interruptions = self.interruptions.subscribe();
+        let before = *interruptions.borrow();
+        self.state.lock().writes_left = Some(writes);
+        async move { drop(interruptions.wait_for(|count| *count > before).await) }
+    }
+
+    /// Counts a durable write that has taken effect.
+    pub(super) fn handle_durable_write(&self) {
+        let mut state = self.state.lock();
+        state.writes_left = state.writes_left.map(|left| left.saturating_sub(1));
+        if state.writes_left == Some(0) {
+            state.end_process();
+            self.interruptions.send_modify(|count| *count += 1);
+        }
+    }
+
     pub(crate) fn handle_work(&self, work: TableWork) {
         let mut state = self.state.lock();
         if self.process.is_none_or(|process| process == state.process)
@@ -203,6 +223,7 @@ impl State {
     fn end_process(&mut self) {
         self.process += 1;
         self.operations_left = None;
+        self.writes_left = None;
         self.stores.values().for_each(|store| store.close());
     }
 }
@@ -221,7 +242,9 @@ impl SimulatedFile {
         self.disk.with_files(|files| {
             files.inode(self.inode).sync();
             Ok(())
-        })
+        })?;
+        self.disk.handle_durable_write();
+        Ok(())
     }
 }
 

@@ -99,6 +99,10 @@ impl Totals {
     }
 }
 
+fn foreign_manifest() -> TableError {
+    TableError::Failed("another program wrote the list of a table's files".into())
+}
+
 impl Stored {
     pub(super) fn empty(files: &Arc<TableFiles>) -> Self {
         Self {
@@ -129,14 +133,8 @@ impl Stored {
     /// Takes the manifest from the beginning of a state snapshot, if it has one, and opens its files. One that doesn't open
     /// counts as [damage](super::Table::damage).
     pub fn open(files: &Arc<TableFiles>, state: &mut Bytes) -> Result<Option<Arc<Self>>> {
-        if !state.starts_with(&HAS_MANIFEST) {
-            return Ok(None);
-        }
-        state.advance(HAS_MANIFEST.len());
-        let len = state.try_get_u32_le().ok().map(|len| len as usize).filter(|len| *len <= state.len());
-        let manifest = len.and_then(|len| codec::read_state(&state.split_to(len)).ok());
-        let Manifest { totals, runs } = manifest
-            .ok_or_else(|| TableError::Failed("another program wrote the list of a table's files".into()))?;
+        let Some(manifest) = Self::take_manifest(state)? else { return Ok(None) };
+        let Manifest { totals, runs } = codec::read_state(&manifest).map_err(|_| foreign_manifest())?;
         let open = |RunRecord { files: named, sequence, len, garbage, has_clears }| {
             let files = files.open_named(&named)?;
             Ok(Arc::new(Run {
@@ -149,6 +147,16 @@ impl Stored {
         };
         let runs = runs.into_iter().map(open).collect::<Result<_>>()?;
         Ok(Some(Arc::new(Self { runs, totals, ..Self::empty(files) })))
+    }
+
+    /// Takes the bytes of the manifest from the beginning of a state snapshot, if it has one.
+    pub fn take_manifest(state: &mut Bytes) -> Result<Option<Bytes>> {
+        if !state.starts_with(&HAS_MANIFEST) {
+            return Ok(None);
+        }
+        state.advance(HAS_MANIFEST.len());
+        let len = state.try_get_u32_le().ok().map(|len| len as usize).filter(|len| *len <= state.len());
+        Ok(Some(state.split_to(len.ok_or_else(foreign_manifest)?)))
     }
 
     /// Links or copies its files into another data directory.

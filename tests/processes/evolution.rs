@@ -6,25 +6,16 @@
 
 mod collections;
 mod shop;
+mod values;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, Write};
-use std::net::SocketAddr;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
-use tempfile::TempDir;
-use tumen_harness::own_process;
-use tumen_harness::ports;
+use crate::line_nodes::{LineNodes, PATIENCE};
 
-/// Timeout of every step on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Environment variable with the version of the application to run.
-const VERSION: &str = "EVOLUTION_VERSION";
 /// Number of writes, large enough that both partitions have written state snapshots.
 const FIRST_WRITES: u64 = 80_000;
 const KEYS: u64 = 500;
@@ -40,115 +31,6 @@ fn run_node(version: &str) {
     }
 }
 
-/// One run of the application.
-struct Process {
-    child: Child,
-    stdin: ChildStdin,
-    stdout: BufReader<ChildStdout>,
-}
-
-impl Process {
-    /// Sends a line to the application and returns its reply. `None`: the process has exited.
-    fn ask(&mut self, line: &str) -> Option<String> {
-        writeln!(self.stdin, "{line}").ok()?;
-        loop {
-            let mut line_read = String::new();
-            if self.stdout.read_line(&mut line_read).ok()? == 0 {
-                return None;
-            }
-            // The test harness of the child process writes to stdout too.
-            if let Some((_, answer)) = line_read.split_once("=> ") {
-                return Some(answer.trim_end().to_owned());
-            }
-        }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
-struct Place {
-    name: String,
-    listen: SocketAddr,
-    http: SocketAddr,
-    process: Mutex<Option<Process>>,
-}
-
-/// Three nodes of one application.
-struct Shops {
-    places: Vec<Place>,
-    dir: TempDir,
-}
-
-impl Shops {
-    fn start(version: &str) -> Self {
-        own_process::play_role(VERSION, run_node);
-        let place = |number| Place {
-            name: format!("node-{number}"),
-            listen: ports::take().parse().unwrap(),
-            http: ports::take().parse().unwrap(),
-            process: Mutex::default(),
-        };
-        let shops = Self { places: (1..=3).map(place).collect(), dir: TempDir::new().unwrap() };
-        (0..3).for_each(|at| shops.launch(at, version));
-        (0..3).for_each(|at| shops.wait_until_ready(at));
-        shops
-    }
-
-    fn launch(&self, at: usize, version: &str) {
-        let place = &self.places[at];
-        let others = self.places.iter().filter(|other| other.name != place.name);
-        let join: Vec<String> = others.map(|other| other.listen.to_string()).collect();
-        let mut command = own_process::command();
-        command.env(VERSION, version).env("NODE_ID", &place.name).env("TUMEN_JOIN", join.join(","));
-        command.env("TUMEN_LISTEN", place.listen.to_string()).env("HTTP_ADDR", place.http.to_string());
-        command.env("TUMEN_DATA_DIR", self.dir.path().join(&place.name));
-        command.env("TUMEN_STATE_DIR", self.dir.path().join("state"));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-        let mut child = command.spawn().unwrap();
-        let stdin = child.stdin.take().unwrap();
-        let stdout = BufReader::new(child.stdout.take().unwrap());
-        let process = Process { child, stdin, stdout };
-        *place.process.lock() = Some(process);
-    }
-
-    fn ask(&self, at: usize, line: &str) -> Option<String> {
-        self.places[at].process.lock().as_mut()?.ask(line)
-    }
-
-    fn wait_until(&self, what: &str, at: usize, line: &str, holds: impl Fn(&str) -> bool) -> String {
-        let begun = Instant::now();
-        loop {
-            let answer = self.ask(at, line).unwrap_or_else(|| panic!("{} ended", self.places[at].name));
-            if holds(&answer) {
-                return answer;
-            }
-            assert!(begun.elapsed() < PATIENCE, "in vain it was waited until {what}: {answer}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    fn wait_until_ready(&self, at: usize) {
-        self.wait_until("a node is ready", at, "ready", |answer| answer == "ready");
-    }
-
-    /// Stops a node in an orderly way.
-    fn stop(&self, at: usize) {
-        let process = self.places[at].process.lock().take();
-        let mut process = process.unwrap();
-        kill_process(Pid::from_child(&process.child), Signal::TERM).unwrap();
-        let begun = Instant::now();
-        while process.child.try_wait().unwrap().is_none() {
-            assert!(begun.elapsed() < PATIENCE, "a node does not stop");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-}
-
 /// Results of the clients during the deployment.
 #[derive(Default)]
 struct Done {
@@ -157,7 +39,7 @@ struct Done {
 }
 
 /// Increments one key after the other through all nodes in turn, until `over` is set.
-fn write_on(shops: &Shops, over: &AtomicBool) -> Done {
+fn write_on(shops: &LineNodes, over: &AtomicBool) -> Done {
     let mut done = Done::default();
     let mut turn = 0_u64;
     while !over.load(Ordering::Relaxed) {
@@ -178,7 +60,7 @@ fn write_on(shops: &Shops, over: &AtomicBool) -> Done {
 
 /// Replaces one version with the other under load, and checks that all data exists and all replicas are equal.
 fn deploy(from: &str, to: &str) {
-    let shops = Shops::start(from);
+    let shops = LineNodes::start(from, run_node);
     assert_eq!(shops.ask(0, &format!("fill {FIRST_WRITES} {KEYS}")).as_deref(), Some("filled"));
     let over = AtomicBool::new(false);
     let done = std::thread::scope(|scope| {
@@ -222,7 +104,7 @@ fn a_field_is_removed_node_by_node() {
 
 #[test]
 fn a_partition_that_one_version_cannot_read_is_served_by_others() {
-    let shops = Shops::start("plain");
+    let shops = LineNodes::start("plain", run_node);
     assert_eq!(shops.ask(0, "fill 40000 10").as_deref(), Some("filled"));
     // The deployment continues although the first node reports that it cannot read its replicas.
     for at in [0, 1] {

@@ -3,6 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 mod history;
+mod line_nodes;
+mod memory;
+mod purged_votes;
 
 mod advice;
 mod alerts;

@@ -83,6 +83,10 @@ impl StateMachine for GuardedMachine {
         self.change(|machine| machine.read_state(state))
     }
 
+    fn may_become_unreadable(&self) -> bool {
+        self.machine.may_become_unreadable()
+    }
+
     fn replay(&self) -> Option<(&StoredState, &[Change])> {
         let replay = self.machine.replay();
         if self.broken_by.is_none() { replay } else { None }

@@ -53,6 +53,8 @@ pub(crate) struct RaftLog {
     reader: LogReader,
     proposals: Arc<Proposals>,
     pub(super) stored_vote: Arc<StoredVote>,
+    /// The last entry of the stored snapshot. Only openraft's storage tests purge without one.
+    pub(super) stored_snapshot: Option<watch::Receiver<Option<LogId>>>,
     /// While this log exists, no other instance can act as this store's voter.
     _claim: OwnedMutexGuard<()>,
 }
@@ -60,7 +62,13 @@ pub(crate) struct RaftLog {
 impl RaftLog {
     pub(crate) async fn new(store: Store, proposals: Arc<Proposals>) -> Self {
         let claim = store.claim_voter().await;
-        Self { reader: LogReader { store }, proposals, stored_vote: Arc::default(), _claim: claim }
+        Self {
+            reader: LogReader { store },
+            proposals,
+            stored_vote: Arc::default(),
+            stored_snapshot: None,
+            _claim: claim,
+        }
     }
 
     fn store(&self) -> &Store {
@@ -285,6 +293,12 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        // openraft purges the log while another task still installs the snapshot that replaces it. A voter that was killed
+        // between the two writes would have neither.
+        if let Some(stored) = &mut self.stored_snapshot {
+            stored.wait_for(|last| *last >= Some(log_id)).await.map_err(log_write_error)?;
+        }
+
         let batch = Batch::new()
             .put(Keyspace::Raft, PURGED, encode(&log_id).map_err(log_write_error)?)
             .remove(Keyspace::RaftLog, keys(&(..=log_id.index)));
@@ -303,6 +317,8 @@ pub(crate) struct ControlStateMachine {
     cluster_snapshots: Option<broadcast::Sender<Arc<ClusterSnapshot>>>,
     /// Held while the snapshot is replaced, so that an older one never replaces a newer one.
     snapshot_lock: Arc<tokio::sync::Mutex<()>>,
+    /// The last entry of the stored snapshot.
+    pub(super) stored_snapshot: watch::Sender<Option<LogId>>,
 }
 
 /// A snapshot as it is stored.
@@ -324,10 +340,12 @@ impl ControlStateMachine {
             applied,
             cluster_snapshots: None,
             snapshot_lock: Arc::default(),
+            stored_snapshot: watch::Sender::new(None),
         };
         if let Some(stored) = read_snapshot(&machine.store)? {
             let state = decode(&stored.data).map_err(machine_read_error)?;
             machine.replace(state, &stored.meta);
+            machine.stored_snapshot.send_replace(stored.meta.last_log_id);
         }
         Ok(machine)
     }
@@ -399,6 +417,7 @@ impl RaftStateMachine<TypeConfig> for ControlStateMachine {
             last_log_id: self.last_applied,
             last_membership: self.membership.clone(),
             snapshot_lock: Arc::clone(&self.snapshot_lock),
+            stored_snapshot: self.stored_snapshot.clone(),
         }
     }
 
@@ -414,7 +433,7 @@ impl RaftStateMachine<TypeConfig> for ControlStateMachine {
         let stored = StoredSnapshot { meta: meta.clone(), data: snapshot.into_inner() };
         let state = decode(&stored.data).map_err(machine_read_error)?;
         let guard = self.snapshot_lock.lock().await;
-        write_snapshot(&self.store, &stored).await?;
+        write_snapshot(&self.store, &stored, &self.stored_snapshot).await?;
         drop(guard);
         self.replace(state, meta);
         Ok(())
@@ -432,6 +451,7 @@ pub(crate) struct SnapshotBuilder {
     last_log_id: Option<LogId>,
     last_membership: StoredMembership,
     snapshot_lock: Arc<tokio::sync::Mutex<()>>,
+    stored_snapshot: watch::Sender<Option<LogId>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -452,7 +472,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         };
         let stored =
             StoredSnapshot { meta, data: encode(&self.state).map_err(machine_write_error)?.to_vec() };
-        write_snapshot(&self.store, &stored).await?;
+        write_snapshot(&self.store, &stored, &self.stored_snapshot).await?;
         Ok(stored.into_snapshot())
     }
 }
@@ -470,9 +490,15 @@ fn read_snapshot(store: &Store) -> Result<Option<StoredSnapshot>, StorageError> 
     decode(&bytes).map(Some).map_err(machine_read_error)
 }
 
-async fn write_snapshot(store: &Store, stored: &StoredSnapshot) -> Result<(), StorageError> {
+async fn write_snapshot(
+    store: &Store,
+    stored: &StoredSnapshot,
+    last_stored: &watch::Sender<Option<LogId>>,
+) -> Result<(), StorageError> {
     let batch = Batch::new().put(Keyspace::Raft, SNAPSHOT, encode(stored).map_err(machine_write_error)?);
-    store.write(batch).await.map_err(machine_write_error)
+    store.write(batch).await.map_err(machine_write_error)?;
+    last_stored.send_replace(stored.meta.last_log_id);
+    Ok(())
 }
 
 fn key(index: u64) -> [u8; 8] {
@@ -545,9 +571,33 @@ pub enum StoredStateError {
     /// The vote or the log cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Neither the log nor the snapshot has some entries. Versions up to 0.1.14 can leave a store like this if they are killed.
+    #[error("its log was purged up to entry {purged}, but its snapshot has only {covered} entries")]
+    Gap {
+        /// Index of the last purged entry.
+        purged: u64,
+        /// Number of entries in the snapshot.
+        covered: u64,
+    },
     /// A record cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] codec::DecodeError),
+}
+
+/// Checks that a voter can start from this store.
+///
+/// # Errors
+/// The record that cannot be read, or the entries that are missing.
+pub fn check_stored_state(store: &Store) -> Result<(), StoredStateError> {
+    let snapshot = read_snapshot(store).map_err(|error| StoredStateError::Snapshot(Box::new(error)))?;
+    let covered = snapshot.and_then(|stored| stored.meta.last_log_id).map_or(0, |last| last.index + 1);
+    if let Some(purged) = store.read(Keyspace::Raft, PURGED)? {
+        let purged = decode::<LogId>(&purged)?.index;
+        if purged >= covered {
+            return Err(StoredStateError::Gap { purged, covered });
+        }
+    }
+    read_stored_state(store).map(drop)
 }
 
 /// Reads the complete state from a voter's store.

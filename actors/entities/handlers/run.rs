@@ -87,14 +87,15 @@ pub(crate) struct Update {
 impl HandlerRun {
     /// Runs the handler, after the activation if there is no object. Returns `tag` with the result.
     pub(crate) async fn run<T>(
-        self,
+        mut self,
         tag: T,
         oversight: Oversight,
         callers: CallChain,
         caller: Option<Caller>,
     ) -> (T, HandlerResult) {
         let mut changes = HandlerChanges::default();
-        let handler = pin!(self.activate_and_handle(&oversight));
+        let fence = self.instance.scope().fence.rank();
+        let handler = pin!(call_chain::fenced(fence, self.activate_and_handle(&oversight)));
         let handler = call_chain::scope(
             Arc::clone(&oversight.id),
             callers,

@@ -54,7 +54,8 @@ impl EntityHost {
             Waker::from(Arc::new(EntityWaker { id: Arc::clone(id), woken: Arc::clone(&self.woken), host }));
         let supervised = self.partition.supervised.clone();
         let entity_policy = Some(Box::new(kind.supervision));
-        tasks.attach(Owner { supervised, label: Arc::clone(id), entity_policy, waker: waker.clone() });
+        let fence = self.partition.slot.fence().rank();
+        tasks.attach(Owner { supervised, label: Arc::clone(id), fence, entity_policy, waker: waker.clone() });
         self.partition.slot.tasks().add(&tasks, kind.supervision.stop_limit());
         let since = self.partition.now.instant;
         Box::new(EntityTasks { tasks, waker, in_row: 0, failures: 0, since, restart_at: None })

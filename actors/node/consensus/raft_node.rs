@@ -292,6 +292,9 @@ fn open_checked(dir: &Path, name: &NodeName, clock: &Clock) -> Result<Store, Sto
     let store = Store::open(dir, name, clock)?;
     store.check(Keyspace::Raft)?;
     store.check(Keyspace::RaftLog)?;
+    if let Err(gap @ consensus::StoredStateError::Gap { .. }) = consensus::check_stored_state(&store) {
+        return Err(StoreError::Damaged { path: dir.join(FILE_NAME), reason: gap.to_string() });
+    }
     Ok(store)
 }
 

@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::health::{Reason, Told};
+use tumen_core::cluster::health::{Reason, Told, Troubled};
 use tumen_core::cluster::placement::coordinator::UnreadableReplicas;
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -99,6 +99,8 @@ pub(crate) struct PartitionReports {
     lagging: RetainedReport<lagging::LaggingReport>,
     damage: RetainedReport<damage::Reports>,
     conditions: Vec<conditions::Condition>,
+    /// The replicas that get no state snapshot, and the reason for the first one.
+    snapshots: RetainedReport<Option<(Troubled, String)>>,
 }
 
 impl PartitionReports {
@@ -130,6 +132,7 @@ impl PartitionReports {
             lagging: RetainedReport::new(hub, "lagging"),
             damage: RetainedReport::new(hub, "damage"),
             conditions: conditions::all(hub),
+            snapshots: RetainedReport::new(hub, "snapshots"),
         }
     }
 

@@ -108,6 +108,13 @@ impl Meter {
             resident = platform::private_memory();
         }
         let limit = self.system_limit.into_iter().chain(self.settings.memory_limit).min()?;
-        Some(MemoryUsage { limit, resident: resident.unwrap_or(states + logs), states, logs, largest })
+        Some(MemoryUsage {
+            limit,
+            resident: resident.unwrap_or(states + logs),
+            states,
+            logs,
+            largest,
+            workers: stored.workers,
+        })
     }
 }

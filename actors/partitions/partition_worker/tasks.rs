@@ -14,6 +14,7 @@ impl PartitionWorker {
         tasks.attach(Owner {
             supervised: self.supervised.clone(),
             label: state.label.clone(),
+            fence: state.info.fence.rank(),
             entity_policy: None,
             waker: state.alarm.context().waker().clone(),
         });

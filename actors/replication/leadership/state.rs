@@ -13,6 +13,7 @@ mod backup;
 mod contents;
 pub(crate) mod detached;
 mod format;
+mod histories;
 mod snapshots;
 mod table_kinds;
 
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::{Kind, PartitionId};
-use tumen_core::partitions::entry::{Change, KindIndex, LogEntry};
+use tumen_core::partitions::entry::{Change, LogEntry};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
@@ -31,6 +32,7 @@ use tumen_core::table::Part;
 pub(crate) use self::backup::FrozenState;
 pub(crate) use self::contents::Contents;
 use self::format::KindData;
+use self::histories::Histories;
 pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;
 use super::kinds::ReplicatedKinds;
@@ -65,6 +67,9 @@ pub(crate) enum StateError {
     /// The state waits until this node knows which kind each number stands for.
     #[error("this node does not know the kinds in its cluster's data yet")]
     Unnumbered,
+    /// A worker's state doesn't read back, and its [history](histories) has to be read from the disk. The state stays usable.
+    #[error("the state would not read back, and the last readable one is not in memory")]
+    NeedsHistories,
     /// The table's files failed. The state stays usable.
     #[error(transparent)]
     Files(#[from] TableError),
@@ -90,6 +95,7 @@ pub(crate) struct ReplicatedState {
     has_data: Vec<bool>,
     /// The data of the kinds that this program doesn't have.
     unregistered: BTreeMap<Kind, KindData>,
+    histories: Histories,
     sessions: Sessions,
     applied: LogPosition,
     /// True if fields of another program version were skipped since the last [`Self::take_partial`].
@@ -129,6 +135,7 @@ impl ReplicatedState {
             has_data: vec![false; state_machines.len()],
             state_machines,
             unregistered: BTreeMap::new(),
+            histories: Histories::default(),
             sessions: Sessions::default(),
             applied: LogPosition::ZERO,
             is_partial: false,
@@ -157,10 +164,15 @@ impl ReplicatedState {
     pub(crate) fn read_again(&mut self) -> Result<(), StateError> {
         let kinds = self.kinds.clone();
         let partition = self.partition;
+        let snapshot = self.unread.as_ref().map(|image| image.bytes.clone());
+        let keeps_histories = self.histories.are_permanent;
         *self = match self.unread.clone() {
             Some(image) => Self::restore(kinds, partition, image)?,
             None => Self::new(kinds, partition),
         };
+        if keeps_histories {
+            self.keep_histories(snapshot);
+        }
         if self.is_numbered() { Ok(()) } else { Err(StateError::Unnumbered) }
     }
 
@@ -247,6 +259,9 @@ impl ReplicatedState {
                 let completeness = self.state_machines[index].apply_all(changes);
                 let completeness = completeness.map_err(|err| format!("a change of {kind}: {err}"))?;
                 self.is_partial |= completeness == Completeness::Partial;
+                if self.state_machines[index].may_become_unreadable() {
+                    self.histories.record(index, changes);
+                }
             }
             self.has_data[index] = true;
             return Ok(());
@@ -275,21 +290,15 @@ impl ReplicatedState {
         self.state_machines.iter().any(|machine| machine.replay().is_some())
     }
 
-    /// Returns whether a change belongs to this kind of the program.
-    pub(crate) fn is_of_kind(&self, change: &Change, index: KindIndex) -> bool {
-        let kind = self.kind_ids.as_ref().and_then(|kind_ids| kind_ids.kind_of(&change.kind));
-        kind.and_then(|kind| self.kinds.index_of(kind)) == Some(usize::from(index.0))
+    /// Returns the index of a change's kind, if this program has the kind.
+    pub(crate) fn index_of(&self, change: &Change) -> Option<usize> {
+        self.kinds.index_of(self.kind_ids.as_ref()?.kind_of(&change.kind)?)
     }
 
     /// Informs the workers that their state belongs to a replica, and of its position.
     pub(crate) fn notify_state_machines(&mut self) {
         let applied = self.applied;
         self.state_machines.iter_mut().for_each(|machine| machine.handle_committed(applied));
-    }
-
-    /// Creates a worker with the same state that can run ahead of this one.
-    pub(crate) fn fork(&self, kind: KindIndex) -> Result<Box<dyn StateMachine>, StateError> {
-        self.state_machines[usize::from(kind.0)].fork().map_err(|err| StateError::Unwritable(err.to_string()))
     }
 
     /// Handles a read-only message.

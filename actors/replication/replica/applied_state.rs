@@ -14,6 +14,9 @@ use super::pending_batch::PendingBatch;
 use crate::replication::leadership::state::{ReplicatedState, StateError};
 use crate::table::Table;
 
+/// Delay after a change until a state that didn't read back is checked again.
+const RECHECK_AFTER: Duration = Duration::from_secs(10);
+
 /// A replica's state, with copies of the values that must be readable without its lock.
 pub(super) struct AppliedState {
     /// Shared with the task that serialises the state. The log continues during that time, and the state catches up
@@ -24,9 +27,21 @@ pub(super) struct AppliedState {
     error: Option<StateError>,
     is_partial: bool,
     has_replay: bool,
+    are_histories_long: bool,
+    workers_len: usize,
+    read_back: Option<ReadBackProblem>,
     hold: Option<Hold>,
     /// The last sequence that may be applied until a backup has copied the state.
     copy_end: Option<u64>,
+}
+
+/// A worker's state that didn't read back.
+struct ReadBackProblem {
+    text: String,
+    /// Position of that state.
+    position: LogPosition,
+    /// Set once a later change may have repaired the state.
+    recheck_at: Option<MonotonicTime>,
 }
 
 /// Position at which a state pauses.
@@ -49,6 +64,9 @@ impl AppliedState {
             state: Arc::new(Mutex::new(state)),
             is_partial: false,
             has_replay: false,
+            are_histories_long: false,
+            workers_len: 0,
+            read_back: None,
             hold: None,
             copy_end: None,
         }
@@ -116,9 +134,55 @@ impl AppliedState {
         self.is_partial = state.take_partial();
         self.has_replay = state.has_replay();
         self.table = state.table().clone();
+        self.are_histories_long = false;
+        self.workers_len = state.workers_len();
+        self.read_back = None;
         if self.error.is_none() {
             state.notify_state_machines();
         }
+    }
+
+    /// See [`ReplicatedState::are_histories_long`].
+    pub(super) const fn are_histories_long(&self) -> bool {
+        self.are_histories_long
+    }
+
+    /// See [`ReplicatedState::workers_len`].
+    pub(super) const fn workers_len(&self) -> usize {
+        self.workers_len
+    }
+
+    /// Takes over the result of a check of the state. If another task has the state's lock, that task does so afterwards.
+    pub(super) fn note_read_back(&mut self) {
+        let Some(state) = self.state.try_lock() else { return };
+        self.are_histories_long = state.are_histories_long();
+        self.workers_len = state.workers_len();
+        let position = state.applied();
+        self.read_back = state.read_back_problem().map(|text| ReadBackProblem {
+            text: text.clone(),
+            position,
+            recheck_at: None,
+        });
+    }
+
+    /// The kind and the field that didn't read back at the last check.
+    pub(super) fn read_back_problem(&self) -> Option<&str> {
+        self.read_back.as_ref().map(|problem| problem.text.as_str())
+    }
+
+    /// Returns whether the state has changed since a check that failed.
+    pub(super) fn awaits_recheck(&self) -> bool {
+        self.read_back.as_ref().is_some_and(|problem| problem.position != self.position)
+    }
+
+    /// Returns whether such a state is to be checked now, so that the report of a repaired state clears.
+    pub(super) fn take_recheck(&mut self, now: MonotonicTime) -> bool {
+        let Some(problem) = &mut self.read_back else { return false };
+        if problem.position == self.position {
+            return false;
+        }
+        problem.recheck_at.get_or_insert(now + RECHECK_AFTER);
+        problem.recheck_at.take_if(|at| *at <= now).is_some()
     }
 
     /// Records that the state is on disk.
@@ -169,6 +233,8 @@ impl AppliedState {
         self.position = state.applied();
         self.is_partial |= state.take_partial();
         self.has_replay = state.has_replay();
+        self.are_histories_long = state.are_histories_long();
+        self.workers_len = state.workers_len();
         self.position.sequence - before
     }
 

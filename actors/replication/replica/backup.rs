@@ -68,11 +68,20 @@ impl LocalReplica {
             let shared = Arc::clone(inner.applied.state());
             // Copying a worker can take long, and the log must continue meanwhile.
             drop(inner);
-            let state = shared.lock();
-            if state.applied().sequence >= end.sequence {
-                return (state.applied() == end).then(|| state.copy_for_consistent_snapshot());
+            let mut state = shared.lock();
+            if state.applied().sequence < end.sequence {
+                // Another task was reading the state, and has released it by now.
+                continue;
             }
-            // Another task was reading the state, and has released it by now.
+            if state.applied() != end {
+                return None;
+            }
+
+            let frozen = state.copy_for_consistent_snapshot();
+            drop(state);
+            if !frozen.needs_histories() || self.read_histories(&self.lock()).is_err() {
+                return Some(frozen);
+            }
         }
     }
 

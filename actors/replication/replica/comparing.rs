@@ -59,7 +59,7 @@ impl LocalReplica {
         let shared = Arc::clone(inner.applied.state());
         drop(inner);
 
-        let state = shared.lock();
+        let mut state = shared.lock();
         let applied = state.applied();
         let bytes = state.snapshot_for_comparison(WithRows::Resident);
         let rows = state.table().committed().without_resident();

@@ -19,6 +19,9 @@ const LOG_ENTRIES_MIN: u64 = 16_384;
 /// The limits above are this many times higher if the program skipped fields. If a newer version of it starts before
 /// that, it reads these fields from the log.
 const LOG_GROWS_PARTIAL: u64 = 4;
+/// Health reports a log without a state snapshot from this many bytes on.
+const OVERDUE_LEN_MIN: u64 = 64 << 20;
+
 /// Maximum number of responses that wait for the disk. The oldest are dropped, and their primary resends its requests.
 const HELD_REPLIES_MAX: usize = 256;
 /// Approximate size of an entry without its data.
@@ -67,6 +70,8 @@ pub(crate) struct DiskState {
     acks_after_lag: Option<AckPolicy>,
     /// Number of bytes in the log since the last written state.
     log_len: u64,
+    /// Number of bytes in the log before that, as long as no state that replaces them is on disk.
+    unreplaced_len: u64,
     /// Responses that are waiting for a write, in the order of those writes.
     held_replies: VecDeque<WaitingReply>,
 }
@@ -258,7 +263,12 @@ impl DiskState {
 
     /// Records that the state is being serialised. Later entries count towards the next state snapshot.
     pub(crate) fn begin_state_write(&mut self) {
-        self.log_len = 0;
+        self.unreplaced_len += std::mem::take(&mut self.log_len);
+    }
+
+    /// Returns whether the log is several times as long as it should be at the next state snapshot.
+    pub(super) fn is_snapshot_overdue(&self) -> bool {
+        self.unreplaced_len + self.log_len > OVERDUE_LEN_MIN.max(4 * self.contents.state_len())
     }
 
     /// Records that the state write has finished. After a failure, the replica tries again once its log has grown
@@ -277,6 +287,7 @@ impl DiskState {
         if is_accepted {
             self.contents.set_state(position, state);
             self.has_written_state = true;
+            self.unreplaced_len = 0;
         } else {
             self.contents.discard_state(state);
         }

@@ -100,7 +100,7 @@ impl LocalReplica {
     pub(crate) fn unreadable(&self) -> Option<String> {
         match self.read().applied.error() {
             Some(reason @ (StateError::Entry { .. } | StateError::Snapshot(_))) => Some(reason.to_string()),
-            Some(StateError::Unwritable(_) | StateError::Unnumbered | StateError::Files(_)) | None => None,
+            _ => None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! A replica that is primary: its workers handle requests and write to its log, and replies wait for the other replicas.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,11 +10,13 @@ use tumen_core::backup::KeyOrder;
 use tumen_core::cluster::backup::restore;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::replication::capacity::KEYS_FULL;
+use tumen_core::ids::GroupId;
 use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
 use tumen_core::partitions::entry::{CHANGES_MAX, Changes, KindIndex, LogEntry};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::reject_reason::RejectReason;
+use tumen_core::partitions::replication::ReplicatedEntry;
 use tumen_core::partitions::replication::{
     Action, AppendError, Body, Config, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
@@ -28,13 +31,16 @@ use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
 use super::logged_rows::{LoggedRows, deletion_of, deletions_in};
 use super::pending_batch::PendingBatch;
+use super::uncommitted::UncommittedBytes;
 use super::{InMode, ReplicaActions};
 use crate::caller::changes::Outside;
 use crate::calls::delivery::{AttemptOutcome, Delivery, PendingReply};
 use crate::calls::state_machine::StateMachine;
 use crate::maintenance_timer;
+use crate::overload::queue_budget::QueueBudget;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
+use crate::replication::leadership::state::StateError;
 use crate::replication::phases::{PhaseProgress, Phases};
 use crate::table::Seen;
 
@@ -62,6 +68,7 @@ pub(crate) struct PrimaryState {
     held_replies: HeldReplies,
     pub(super) pending: PendingBatch,
     entry_buffer: EntryBuffer,
+    uncommitted: UncommittedBytes,
     /// The disk failed, so nothing is logged any longer.
     is_closed: bool,
     /// Progress of the entries through the phases. Set once the partition is open.
@@ -143,6 +150,7 @@ impl PrimaryState {
         is_closed: bool,
         config: &Config,
         kinds: ReplicatedKinds,
+        budget: Arc<QueueBudget>,
     ) -> Self {
         let limits = SessionLimits { key_age: config.key_retention, ..SessionLimits::default() };
         Self {
@@ -160,6 +168,7 @@ impl PrimaryState {
             held_replies: HeldReplies::default(),
             pending: PendingBatch::default(),
             entry_buffer: EntryBuffer::default(),
+            uncommitted: UncommittedBytes::new(budget),
             is_closed,
             phase_progress: None,
             immediate_replies: Vec::new(),
@@ -206,9 +215,9 @@ impl PrimaryState {
         &self,
         applied: &AppliedState,
         kind: KindIndex,
-    ) -> Result<Box<dyn StateMachine>, CallError> {
+    ) -> Result<Box<dyn StateMachine>, StateError> {
         if let Some(reason) = applied.error() {
-            return Err(CallError::WorkerFailed(reason.to_string().into()));
+            return Err(reason.clone());
         }
 
         if let (Some(rows), Some(replicated)) = (&self.rows, self.kinds.iter().nth(kind.0.into())) {
@@ -218,23 +227,21 @@ impl PrimaryState {
             }
         }
 
-        let state = applied.state().lock();
-        let mut machine =
-            state.fork(kind).map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
+        let mut state = applied.state().lock();
+        let mut machine = state.fork(kind.0.into())?;
 
         let replica_log = self.logic.own_replica();
         let applied = state.applied().sequence;
         for sequence in applied + 1..=replica_log.last().sequence {
-            let Some(Body::Data(data)) = replica_log.entry(sequence).map(|entry| &entry.body) else {
+            let Some(ReplicatedEntry { epoch, body: Body::Data(data) }) = replica_log.entry(sequence) else {
                 continue;
             };
-            let entry = LogEntry::decode(data.clone())
-                .map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
+            let position = LogPosition::new(*epoch, sequence);
+            let unreadable = |reason: String| StateError::Entry { position, reason };
+            let entry = LogEntry::decode(data.clone()).map_err(|err| unreadable(err.to_string()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
-                if state.is_of_kind(&changes[0], kind) {
-                    machine
-                        .apply_all(changes)
-                        .map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))?;
+                if state.index_of(&changes[0]) == Some(kind.0.into()) {
+                    machine.apply_all(changes).map_err(|err| unreadable(err.to_string()))?;
                 }
             }
         }
@@ -252,7 +259,9 @@ impl PrimaryState {
         let capacity = self.pending_entries_max.saturating_sub(u64::from(has_note));
         // Reject before the handler runs. A rejection afterwards would leave the worker's state ahead of the log, and
         // the worker would have to restart.
-        if self.lag() >= capacity {
+        let is_over_budget =
+            self.logic.fence().partition.group == GroupId::Users && !self.uncommitted.has_capacity();
+        if self.lag() >= capacity || is_over_budget {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
 
@@ -709,6 +718,7 @@ impl PrimaryState {
     /// Releases what waited for entries that are committed now, and names the nodes for which entries wait.
     pub(super) fn release_committed(&mut self, out: &mut ReplicaActions) {
         let commit_index = self.logic.commit_index();
+        self.uncommitted.handle_committed(commit_index);
         self.held_replies.take_up_to(commit_index, &mut out.replies);
         let is_committed = |wait: &mut Waiter| wait.sequence <= commit_index;
         out.committed_waiters.extend(self.commit_waiters.extract_if(.., is_committed).map(|wait| wait.done));
@@ -809,6 +819,7 @@ impl PrimaryState {
             AppendError::NotServing(_) => CallError::NotReady,
             AppendError::Overloaded(_) => CallError::Overloaded,
         })?;
+        self.uncommitted.handle_appended(position.sequence, len);
 
         if let (Some(sessions), Some(rows)) = (&mut self.sessions, &self.rows) {
             // The next request must find this one, although neither is committed yet.

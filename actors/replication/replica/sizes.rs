@@ -41,14 +41,22 @@ impl LocalReplica {
         lens.iter().for_each(|(kind, len)| *stored.kinds.entry(kind.clone()).or_default() += len);
         // Only a state snapshot shows the size of replicated workers.
         let len = lens.iter().map(|(_, len)| len).sum::<u64>().max(snapshot);
-        let in_memory = if sizes.runs.is_some() { sizes.in_memory.max(snapshot) } else { len };
+        let workers = inner.applied.workers_len() as u64;
+        let in_memory = if sizes.runs.is_some() { sizes.in_memory.max(snapshot) } else { len }.max(workers);
         stored.partitions.insert(self.partition, len);
         stored.in_memory += in_memory;
         stored.largest_in_memory = stored.largest_in_memory.max(in_memory);
+        stored.workers += workers;
         stored.garbage += sizes.garbage;
         stored.logs += log;
         stored.unsaved += unsaved.min(log);
         stored.snapshots += snapshot;
+    }
+
+    /// Number of bytes that a state snapshot for another replica has in memory.
+    pub(crate) fn serialised_len(&self) -> u64 {
+        let inner = self.read();
+        inner.snapshot_len().max(inner.applied.workers_len() as u64)
     }
 
     /// Number of bytes that a copy of its whole state would have.

@@ -5,10 +5,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replication::Body;
 
-use super::{LocalReplica, ReplicaActions};
+use super::{DiskState, Inner, LocalReplica, ReplicaActions};
 use crate::replication::leadership::state::{ReplicatedState, SerialisedState, StateError, WithRows};
 use crate::replication::state_parts::StateParts;
+use crate::replication::store::records;
 use crate::table::{Hold, Rows, Stored, TableFiles};
 
 /// A state for the disk.
@@ -73,7 +75,7 @@ impl LocalReplica {
     pub(crate) fn copy_state(&self, out: &mut ReplicaActions) -> Result<StateCopy, StateError> {
         self.serialise(out, |state| {
             let position = state.applied();
-            let table = state.table();
+            let table = state.table().clone();
             let sizes = table.sizes();
             let is_stream = sizes.runs.is_some() || sizes.is_large();
             let parts = state.snapshot(if is_stream { WithRows::Resident } else { WithRows::All })?;
@@ -95,11 +97,60 @@ impl LocalReplica {
         state.is_table_complete().then(|| (state.applied(), state.table().committed().without_resident()))
     }
 
+    /// Checks the state of a replica without a disk, which keeps the last readable one in memory.
+    pub(crate) fn check_state(&self, out: &mut ReplicaActions) {
+        // A broken state has nothing to check, and is reported already.
+        drop(self.serialise(out, |state| {
+            state.shorten_histories();
+            Ok(())
+        }));
+        self.lock().is_checking_state = false;
+    }
+
+    /// Gives the state its workers' histories, from the last state snapshot and the log.
+    #[cold]
+    pub(super) fn read_histories(&self, inner: &Inner) -> Result<(), StateError> {
+        let log = inner.role.replica_log();
+        let base = log.snapshot_position();
+        let mut snapshot = None;
+        if base != LogPosition::ZERO {
+            let record = inner.disk_state.as_ref().and_then(|it| it.contents().clone().state_at(base));
+            let (store, record) = self.store.as_ref().zip(record).ok_or(StateError::NeedsHistories)?;
+            let read = records::read_state(store, self.partition, record);
+            let mut bytes = read.map_err(|err| StateError::Snapshot(err.to_string()))?;
+            Stored::take_manifest(&mut bytes)?;
+            snapshot = Some(bytes);
+        }
+
+        let mut state = inner.applied.state().lock();
+        let mut entries = Vec::new();
+        for sequence in base.sequence + 1..=state.applied().sequence {
+            if let Body::Data(data) = &log.entry(sequence).ok_or(StateError::NeedsHistories)?.body {
+                entries.push(data.clone());
+            }
+        }
+        state.read_histories(snapshot, &entries)
+    }
+
+    /// Why the replica's log, or a worker's history, can't be replaced by a state snapshot, if that is so.
+    pub(crate) fn snapshot_problem(&self) -> Option<String> {
+        let inner = self.read();
+        if let Some(reason @ StateError::Unwritable(_)) = inner.applied.error() {
+            return Some(reason.to_string());
+        }
+        if let Some(problem) = inner.applied.read_back_problem() {
+            return Some(problem.to_owned());
+        }
+
+        let is_overdue = inner.disk_state.as_ref().is_some_and(DiskState::is_snapshot_overdue);
+        is_overdue.then(|| "its log keeps growing without a state snapshot".to_owned())
+    }
+
     /// Runs `write` with the state after all committed entries.
     fn serialise<T>(
         &self,
         out: &mut ReplicaActions,
-        write: impl FnOnce(&ReplicatedState) -> Result<T, StateError>,
+        write: impl Fn(&mut ReplicatedState) -> Result<T, StateError>,
     ) -> Result<T, StateError> {
         let mut inner = self.lock();
         inner.apply_committed();
@@ -111,9 +162,14 @@ impl LocalReplica {
         let shared = Arc::clone(inner.applied.state());
         // Serialising can take long, and the log must keep accepting entries meanwhile.
         drop(inner);
-        let written = write(&shared.lock());
+        let mut written = write(&mut shared.lock());
+        if matches!(written, Err(StateError::NeedsHistories)) {
+            let read = self.read_histories(&self.lock());
+            written = read.and_then(|()| write(&mut shared.lock()));
+        }
         // This also applies the entries that were committed while the state was locked.
         self.with(out, |inner, _, _| {
+            inner.applied.note_read_back();
             if let Err(reason @ StateError::Unwritable(_)) = &written {
                 inner.applied.handle_unwritable(reason);
             }

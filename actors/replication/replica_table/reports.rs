@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tumen_core::cluster::health::Told;
+use tumen_core::cluster::health::{Told, Troubled};
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::{HeldReplica, Lineage};
@@ -54,6 +54,14 @@ impl ReplicaTable {
     /// The partitions in which a worker keeps a replay for another version, and so will eventually reject changes.
     pub(crate) fn partitions_with_replays(&self) -> Vec<PartitionId> {
         self.all().iter().filter(|replica| replica.has_replay()).map(|replica| replica.partition).collect()
+    }
+
+    /// The number of replicas on this node that get no state snapshot, and the first of them with its reason.
+    pub(crate) fn snapshot_problems(&self) -> Option<(Troubled, String)> {
+        let replicas = self.all();
+        let mut problems = replicas.iter().filter_map(|it| Some((it.partition, it.snapshot_problem()?)));
+        let (first, cause) = problems.next()?;
+        Some((Troubled { partitions: 1 + problems.count() as u64, first }, cause))
     }
 
     /// Health reports of this node's primaries about their partitions, by this snapshot.

@@ -219,7 +219,7 @@ pub(super) async fn open(
     };
 
     replicas.values().for_each(|replica| disk.queue_write(replica, false));
-    confirm_writes(disk.save().await?);
+    confirm_writes(&disk, disk.save().await?);
     if !cleanup.is_empty() {
         disk.store.write(cleanup).await?;
     }
@@ -532,7 +532,7 @@ impl Reader {
                 );
                 // A remnant's state may be truncated.
                 if damaged.last() != Some(&partition) || replica.unreadable().is_none() {
-                    replicas.insert(partition, Arc::new(replica));
+                    replicas.insert(partition, Arc::new(replica.stored_in(Some(self.store.clone()))));
                     continue;
                 }
                 tracing::warn!(%partition, "rest of a damaged replica is unreadable, it is only quarantined");
@@ -618,10 +618,12 @@ impl Reader {
     }
 }
 
-/// Tells the replicas that these writes are on disk. No request has reached them yet, so there are no actions.
-fn confirm_writes(writes: SyncedWrites) {
+/// Tells the replicas that these writes are on disk. No request has reached them yet, so their only actions are further writes.
+fn confirm_writes(disk: &Disk, writes: SyncedWrites) {
     for (replica, ticket) in writes {
-        replica.handle_written(MonotonicTime::ZERO, ticket, &mut ReplicaActions::default());
+        let mut out = ReplicaActions::default();
+        replica.handle_written(MonotonicTime::ZERO, ticket, &mut out);
+        disk.queue_requested(&replica, out.disk_write, out.needs_state_write);
     }
 }
 

@@ -39,7 +39,7 @@ pub use self::restore_mark::RestoreMark;
 use super::records::SNAPSHOT_KEY;
 use super::snapshot;
 use crate::calls::export_parts::all_parts;
-use crate::cluster::consensus::read_stored_state;
+use crate::cluster::consensus::{check_stored_state, read_stored_state};
 use crate::codec;
 use crate::replication::leadership::state::detached::DetachedState;
 pub(crate) use crate::replication::leadership::state::detached::VALUES_KIND;
@@ -110,6 +110,11 @@ impl StoredNode {
             }
         }
 
+        if votes.damage.is_none()
+            && let Err(reason) = check_stored_state(&votes.store)
+        {
+            node.damage.push(format!("{FILE_NAME}: {reason}"));
+        }
         node.read_cluster(&votes, &replicas);
         let files = Arc::new(TableFiles::new(dir, BUDGET));
         if let Some(snapshot) = node.snapshot.clone() {

@@ -73,6 +73,21 @@ impl NamedFiles {
 }
 
 impl Disk {
+    /// Queues the writes that a replica has requested. The replica requests each of them only once.
+    pub(in super::super) fn queue_requested(
+        &self,
+        replica: &Arc<LocalReplica>,
+        disk_write: Option<bool>,
+        needs_state_write: bool,
+    ) {
+        if let Some(is_urgent) = disk_write {
+            self.queue_write(replica, is_urgent);
+        }
+        if needs_state_write {
+            self.queue_state_write(replica);
+        }
+    }
+
     /// Queues a replica whose state must be written.
     pub(in super::super) fn queue_state_write(&self, replica: &Arc<LocalReplica>) {
         self.state_queue.lock().push_back(Arc::clone(replica));

@@ -28,15 +28,6 @@ const RATIO_MAX: u64 = 255;
 /// First bytes of an LZ4 frame.
 const FRAME_MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
 
-/// Layout of a large compressed state. A small one is always a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Layout {
-    /// Packing needs twice the state's size in additional memory.
-    Block,
-    /// Packing needs only the memory of the result.
-    Frame,
-}
-
 /// Sizes of the states that were sent, before and after compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompressionStats {
@@ -75,51 +66,78 @@ impl CompressionCounters {
     }
 }
 
-/// Compresses a state if that pays. Returns the bytes to send, and the original length if they are compressed. A large
-/// state runs on a blocking thread.
-pub(super) async fn pack_parts(
-    state: StateParts,
-    layout: Layout,
-    counters: &CompressionCounters,
-) -> (StateParts, Option<u64>) {
+/// A state as it is sent.
+pub(super) struct PackedState {
+    /// Number of bytes in all pieces.
+    pub(super) len: usize,
+    /// The original length, if the pieces are compressed.
+    pub(super) uncompressed_len: Option<u64>,
+    pub(super) pieces: Box<dyn Iterator<Item = Bytes> + Send>,
+}
+
+/// Compresses a state if that pays. A large state is compressed twice, so that the result is never in memory: once on a
+/// blocking thread for its length, which is sent first, and then piece by piece.
+pub(super) async fn pack_parts(state: StateParts, counters: &CompressionCounters) -> PackedState {
+    let len = state.len();
+    if len < BLOCKING_LEN_MIN {
+        let (bytes, uncompressed_len) = pack(state.join(), counters).await;
+        return PackedState { len: bytes.len(), uncompressed_len, pieces: Box::new(std::iter::once(bytes)) };
+    }
+
+    let measured = state.clone();
+    // The task is cancelled only if the process is exiting. The state is then sent uncompressed.
+    let packed_len =
+        task::spawn_blocking(move || frame_pieces(measured).map(|piece| piece.len()).sum()).await;
+    let packed = match packed_len {
+        Ok(packed_len) if pays(packed_len, len) => PackedState {
+            len: packed_len,
+            uncompressed_len: Some(len as u64),
+            pieces: Box::new(frame_pieces(state)),
+        },
+        _ => PackedState { len, uncompressed_len: None, pieces: Box::new(state.0.into_iter()) },
+    };
+    counters.record(len, packed.len);
+    packed
+}
+
+/// Compresses a state into one block if that pays. Returns the bytes to send, and the original length if they are compressed.
+pub(crate) async fn pack(state: Bytes, counters: &CompressionCounters) -> (Bytes, Option<u64>) {
     let len = state.len();
     let compressed = match len {
         ..COMPRESS_LEN_MIN => None,
-        COMPRESS_LEN_MIN..BLOCKING_LEN_MIN => compress(&state, Layout::Block),
+        COMPRESS_LEN_MIN..BLOCKING_LEN_MIN => pack_block(&state),
         _ => {
             let uncompressed = state.clone();
-            // The task is cancelled only if the process is exiting. The state is then sent uncompressed.
-            task::spawn_blocking(move || compress(&uncompressed, layout)).await.ok().flatten()
+            task::spawn_blocking(move || pack_block(&uncompressed)).await.ok().flatten()
         }
     };
+
     let packed = compressed.map_or((state, None), |bytes| (bytes.into(), Some(len as u64)));
     counters.record(len, packed.0.len());
     packed
 }
 
-/// Like [`pack_parts`], for a state in one piece.
-pub(crate) async fn pack(state: Bytes, counters: &CompressionCounters) -> (Bytes, Option<u64>) {
-    let (parts, len) = pack_parts(state.into(), Layout::Block, counters).await;
-    (parts.join(), len)
-}
-
 /// Compresses a block of rows on this thread, if that pays.
 pub(super) fn pack_block(rows: &[u8]) -> Option<Vec<u8>> {
-    Some(block::compress(rows)).filter(|packed| packed.len() <= rows.len() - rows.len() / 8)
+    Some(block::compress(rows)).filter(|packed| pays(packed.len(), rows.len()))
 }
 
-/// `None`: the result would not be small enough.
-fn compress(state: &StateParts, layout: Layout) -> Option<Bytes> {
-    let compressed = match layout {
-        Layout::Block => block::compress(&state.join()),
-        Layout::Frame => {
-            let info = FrameInfo::new().block_size(BlockSize::Max256KB);
-            let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
-            state.0.iter().try_for_each(|part| encoder.write_all(part)).ok()?;
-            encoder.finish().ok()?
-        }
-    };
-    (compressed.len() <= state.len() - state.len() / 8).then(|| compressed.into())
+const fn pays(packed_len: usize, len: usize) -> bool {
+    packed_len <= len - len / 8
+}
+
+/// Compresses a state into one frame, a block at a time.
+fn frame_pieces(state: StateParts) -> impl Iterator<Item = Bytes> + Send {
+    const WRITES: &str = "a vector accepts all writes";
+    let mut encoder =
+        Some(FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max256KB), Vec::new()));
+    let mut chunks = state.into_chunks(256 << 10);
+    std::iter::from_fn(move || {
+        let Some(chunk) = chunks.next() else { return Some(encoder.take()?.finish().expect(WRITES).into()) };
+        let encoder = encoder.as_mut()?;
+        encoder.write_all(&chunk).expect(WRITES);
+        Some(std::mem::take(encoder.get_mut()).into())
+    })
 }
 
 /// Reason why a state was not decompressed.
@@ -202,30 +220,30 @@ mod tests {
         assert!(counted.states == 4 && counted.sent < counted.uncompressed / 8, "{counted:?}");
     }
 
+    fn frame_of(state: Vec<u8>) -> Bytes {
+        StateParts(frame_pieces(Bytes::from(state).into()).collect()).join()
+    }
+
     #[tokio::test]
-    async fn a_large_state_in_parts_is_restored_from_both_layouts() {
+    async fn a_large_state_in_parts_is_sent_in_pieces_of_the_announced_length() {
         let noise: Bytes = (0_u64..300_000).map(|n| stable_hash(&n.to_le_bytes()) as u8).collect();
         let text = Bytes::from(b"key-1 value ".repeat(100_000));
-        for (layout, is_frame) in [(Layout::Block, false), (Layout::Frame, true)] {
-            for (middle, pays) in [(&text, true), (&noise, false)] {
-                let state = StateParts(vec![
-                    Bytes::from_static(b"head"),
-                    Bytes::new(),
-                    middle.clone(),
-                    noise.clone(),
-                ]);
-                let (parts, len) = pack_parts(state.clone(), layout, &CompressionCounters::default()).await;
-                assert_eq!((len.is_some(), parts.join().starts_with(&FRAME_MAGIC)), (pays, pays && is_frame));
-                assert_eq!(unpack(parts.join(), len).await.unwrap(), state.join());
-            }
+        for (middle, pays) in [(&text, true), (&noise, false)] {
+            let state =
+                StateParts(vec![Bytes::from_static(b"head"), Bytes::new(), middle.clone(), noise.clone()]);
+            let packed = pack_parts(state.clone(), &CompressionCounters::default()).await;
+            let sent = StateParts(packed.pieces.collect()).join();
+            assert_eq!(sent.len(), packed.len);
+            assert_eq!(sent.starts_with(&FRAME_MAGIC), pays);
+            assert_eq!(unpack(sent, packed.uncompressed_len).await.unwrap(), state.join());
         }
     }
 
     #[tokio::test]
     async fn invalid_lengths_are_rejected() {
         let len = 600_000;
-        for layout in [Layout::Block, Layout::Frame] {
-            let bytes = compress(&Bytes::from(vec![7; len as usize]).into(), layout).unwrap();
+        let state = vec![7; len as usize];
+        for (layout, bytes) in [("block", block::compress(&state).into()), ("frame", frame_of(state))] {
             for (bytes, len) in [
                 (bytes.clone(), u64::MAX),
                 (bytes.clone(), STATE_LEN_MAX as u64 + 1),
@@ -244,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_damaged_frame_never_panics() {
-        let frame = compress(&Bytes::from(b"key-1 value ".repeat(500)).into(), Layout::Frame).unwrap();
+        let frame = frame_of(b"key-1 value ".repeat(500));
         for (at, byte) in (0..frame.len()).flat_map(|at| [0, 1, 0x80, 0xff].map(|byte| (at, byte))) {
             let mut damaged = frame.to_vec();
             damaged[at] = byte;

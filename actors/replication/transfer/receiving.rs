@@ -18,6 +18,7 @@ use super::sending::{BLOCK_HEADER_LEN, ROWS, STATE};
 use super::{TransferHeader, compress};
 use crate::clock::Clock;
 use crate::codec::{self, FRAME_LEN_MAX, STATE_LEN_MAX};
+use crate::overload::queue_budget::Charge;
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
 use crate::replication::leadership::state::StateError;
@@ -76,6 +77,9 @@ enum ReceiveError {
 struct Source<'a> {
     stream: &'a mut BulkStream,
     chunk: Bytes,
+    local: &'a LocalNode,
+    /// Counts the state until it is installed.
+    charge: Option<Charge>,
 }
 
 impl Source<'_> {
@@ -97,6 +101,13 @@ impl Source<'_> {
         Ok(bytes.freeze())
     }
 
+    /// Counts a state of `len` bytes, before its memory is allocated. If there is no capacity, its sender tries again later.
+    fn charge(&mut self, len: u64) -> Result<(), ReceiveError> {
+        self.charge =
+            Some(self.local.charge_state(&self.local.arriving_states, len).ok_or(ReceiveError::NoRoom)?);
+        Ok(())
+    }
+
     /// Takes the next block, and returns its kind and its bytes after decompression.
     async fn take_block(&mut self, incoming: &mut IncomingTransfer<'_>) -> Result<(u8, Bytes), ReceiveError> {
         let mut header = self.take(BLOCK_HEADER_LEN, drop).await?;
@@ -108,14 +119,17 @@ impl Source<'_> {
         if ![ROWS, STATE].contains(&kind) || len.max(uncompressed_len) as usize > len_max {
             return Err(ReceiveError::MalformedBlock);
         }
+        if kind == STATE {
+            self.charge(len.max(uncompressed_len).into())?;
+        }
         let bytes = self.take(len as usize, |len| incoming.record_progress(len)).await?;
         incoming.record_progress(uncompressed_len.saturating_sub(len) as usize);
         Ok((kind, compress::unpack(bytes, Some(uncompressed_len.into()).filter(|len| *len > 0)).await?))
     }
 
-    async fn end(self) -> Result<(), ReceiveError> {
+    async fn end(self) -> Result<Option<Charge>, ReceiveError> {
         match self.stream.next().await {
-            None if self.chunk.is_empty() => Ok(()),
+            None if self.chunk.is_empty() => Ok(self.charge),
             Some(Err(error)) => Err(error.into()),
             _ => Err(ReceiveError::LongerThanAnnounced),
         }
@@ -175,15 +189,17 @@ impl StateReceiver {
         let handover = Handover { partition, from, to: self.local.me.clone() };
         let mut incoming = IncomingTransfer::begin(&self.transfers, self.local.clock, handover, len);
 
-        let mut source = Source { stream: &mut stream, chunk: Bytes::new() };
+        let mut source =
+            Source { stream: &mut stream, chunk: Bytes::new(), local: &self.local, charge: None };
         let image = match rows_header {
             Some(rows_header) => self.receive_rows(&rows_header, &mut source, &mut incoming).await?,
             None => {
+                source.charge(uncompressed_len.unwrap_or(len))?;
                 let bytes = source.take(len as usize, |len| incoming.record_progress(len)).await?;
                 compress::unpack(bytes, uncompressed_len).await?.into()
             }
         };
-        source.end().await?;
+        let _charge = source.end().await?;
 
         let response = self.install_state_snapshot(header, image).await?;
         incoming.failure = None;

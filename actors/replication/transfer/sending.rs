@@ -7,6 +7,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use tokio::time::Instant;
@@ -15,10 +16,11 @@ use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
 use tumen_core::partitions::transfers::window::BurstWindow;
 
-use super::compress::Layout;
+use super::compress::PackedState;
 use super::kept::{KeptCopies, Leaving};
 use super::schedule::{TransferEvent, Transfers};
 use super::{ADMIT_WITHIN, Purpose, StateSender, TransferError, TransferHeader, compress};
+use crate::overload::queue_budget::Charge;
 use crate::replication::leadership::state::StateError;
 use crate::replication::local_node::LocalNode;
 use crate::replication::peers::Peers;
@@ -33,6 +35,8 @@ use crate::{clock, codec, task};
 pub(super) const ROWS: u8 = b'r';
 pub(super) const STATE: u8 = b's';
 pub(super) const BLOCK_HEADER_LEN: usize = 9;
+
+const MEMORY_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 type Sent = Result<Option<CopyReply<Bytes>>, TransferError>;
 
@@ -107,6 +111,8 @@ impl Sender<'_> {
 
         // A transfer resumes only under the same fence, or else the receiver would combine two states (T5).
         let kept = self.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
+        let _charge = self.wait_for_memory().await?;
+
         // Keep the log, which could otherwise be trimmed as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None, 0);
         let copy = serialise_state(driver, self.replica, |replica, out| replica.copy_state(out));
@@ -160,14 +166,27 @@ impl Sender<'_> {
         sent
     }
 
+    /// Waits until the node has capacity for another serialised state.
+    async fn wait_for_memory(&self) -> Result<Charge, TransferError> {
+        loop {
+            if let Some(charge) =
+                self.local.charge_state(&self.local.leaving_states, self.replica.serialised_len())
+            {
+                return Ok(charge);
+            }
+            tokio::time::sleep(MEMORY_CHECK_EVERY).await;
+            self.purpose.check_needed(self.replica, &self.header.fence, &self.handover.to)?;
+        }
+    }
+
     async fn send_whole(&mut self, state: StateParts) -> Sent {
         let transfers = self.transfers;
         self.begin(state.len() as u64);
-        let (parts, uncompressed_len) =
-            compress::pack_parts(state, Layout::Frame, &transfers.compression).await;
-        let header = TransferHeader { snapshot: self.header, len: parts.len() as u64, uncompressed_len };
-        let mut sink = self.open(codec::encode(&header), parts.len() as u64).await?;
-        for bytes in parts.0 {
+        let PackedState { len, uncompressed_len, pieces } =
+            compress::pack_parts(state, &transfers.compression).await;
+        let header = TransferHeader { snapshot: self.header, len: len as u64, uncompressed_len };
+        let mut sink = self.open(codec::encode(&header), len as u64).await?;
+        for bytes in pieces {
             self.send(&mut sink, bytes.len(), bytes).await?;
         }
         finish(sink).await
@@ -196,9 +215,10 @@ impl Sender<'_> {
             self.send(&mut sink, len, block).await?;
         }
 
-        let (state, len) = compress::pack_parts(parts.clone(), Layout::Frame, &transfers.compression).await;
-        self.send(&mut sink, 0, block_header(STATE, state.len(), len.unwrap_or(0) as usize).into()).await?;
-        for bytes in state.0 {
+        let state = compress::pack_parts(parts.clone(), &transfers.compression).await;
+        let header = block_header(STATE, state.len, state.uncompressed_len.unwrap_or(0) as usize);
+        self.send(&mut sink, 0, header.into()).await?;
+        for bytes in state.pieces {
             self.send(&mut sink, bytes.len(), bytes).await?;
         }
         finish(sink).await

@@ -413,6 +413,15 @@ pub enum Reason {
         /// The names of these kinds, sorted.
         kinds: Vec<String>,
     },
+    /// Replicas keep all their changes, because their present state isn't written or wouldn't read back.
+    SnapshotsFailing {
+        /// The first member that reports this.
+        node: NodeName,
+        /// The partitions.
+        troubled: Troubled,
+        /// The reason for the first partition. It names the kind and the field, if one is the cause.
+        cause: String,
+    },
 }
 
 impl Reason {
@@ -448,6 +457,7 @@ impl Reason {
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
             Self::UnknownData(_) => "unknown_data",
+            Self::SnapshotsFailing { .. } => "snapshots_failing",
             Self::ActorsTroubled { trouble: problem, .. } => problem.code(),
             Self::DiskStalled { .. } => "disk_stalled",
             Self::ShortOfRoom { resource: Resource::Disk, is_full: false, .. } => "disk_low",
@@ -533,6 +543,7 @@ impl Reason {
             | Self::KeysFull(_)
             | Self::DirectoryLow { .. }
             | Self::UnknownData(_)
+            | Self::SnapshotsFailing { .. }
             | Self::RestoreUnfinished { .. }
             | Self::RestoreAbandoned { .. }
             | Self::CopiesJoining { .. }
@@ -581,6 +592,7 @@ impl Reason {
             | Self::SingleReplica(unhealthy)
             | Self::KeysFull(unhealthy)
             | Self::UnknownData(unhealthy)
+            | Self::SnapshotsFailing { troubled: unhealthy, .. }
             | Self::CopiesMissing { troubled: unhealthy, .. }
             | Self::CopiesJoining { troubled: unhealthy, .. }
             | Self::TablesDamaged { troubled: unhealthy, .. }
@@ -622,7 +634,9 @@ impl Reason {
                 vec![("limit_ms", *limit_ms), ("round_trip_ms", *round_trip_ms)]
             }
             Self::WritesMaybeLost { partitions } => vec![("partitions", partitions.len() as u64)],
-            Self::TablesDamaged { troubled: unhealthy, .. } | Self::UnknownData(unhealthy) => {
+            Self::TablesDamaged { troubled: unhealthy, .. }
+            | Self::SnapshotsFailing { troubled: unhealthy, .. }
+            | Self::UnknownData(unhealthy) => {
                 vec![("partitions", unhealthy.partitions)]
             }
             Self::LinkCut { links } => vec![("links", links.len() as u64)],
@@ -909,6 +923,11 @@ impl fmt::Display for Reason {
                 }
             }
             Self::ActorsTroubled { node, details, .. } => write!(f, "{node} reports: {}", details.join("; ")),
+            Self::SnapshotsFailing { node, troubled, cause } => write!(
+                f,
+                "{node} can't replace the changes of {} by a state snapshot, so they pile up ({cause}); no data is lost",
+                of(troubled)
+            ),
             Self::UnknownData(one) => write!(
                 f,
                 "a replicated worker in {} has data that the running version doesn't understand, and rejects \

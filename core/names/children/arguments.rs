@@ -1,12 +1,12 @@
 //! The stored form of a child's arguments.
 //!
 //! ```text
-//!  by position │ by name, if there is room │ fingerprint: 8 │ length of the first part: 4 │ MARK
+//!  by position │ by name │ fingerprint: 8 │ length of the first part: 4 │ MARK
 //! ```
+//!
+//! Only versions before 0.2.0 write the first part. They leave out the names if both parts together are too long.
 
 use bytes::Bytes;
-
-use crate::names::registry::directory::VALUE_LEN_MAX;
 
 /// The suffix of all arguments that have more than the first part.
 const MARK: &[u8] = b"\xfftumen-args";
@@ -35,27 +35,19 @@ impl<'a> Arguments<'a> {
         Some(Self { positional, named, fingerprint: Some(u64::from_le_bytes(*fingerprint)) })
     }
 
-    /// Returns the stored form, with as many parts as fit.
+    /// Returns the stored form.
     pub fn write(&self) -> Bytes {
-        if let Some(fingerprint) = self.fingerprint
-            && !self.positional.is_empty()
-        {
-            let len = (self.positional.len() as u32).to_le_bytes();
-            for named in [self.named, &[]] {
-                let stored = [self.positional, named, &fingerprint.to_le_bytes(), &len, MARK].concat();
-                if stored.len() <= VALUE_LEN_MAX {
-                    return stored.into();
-                }
-            }
-        }
-        Bytes::copy_from_slice(self.positional)
+        let Some(fingerprint) = self.fingerprint else { return Bytes::copy_from_slice(self.positional) };
+        let len = (self.positional.len() as u32).to_le_bytes();
+        [self.positional, self.named, &fingerprint.to_le_bytes(), &len, MARK].concat().into()
     }
 
     /// Returns whether both have the same values, as far as that shows without their type.
     pub fn matches(&self, other: &Arguments<'_>) -> bool {
         match (self.fingerprint, other.fingerprint) {
             (Some(one), Some(other)) => one == other,
-            _ => self.positional == other.positional,
+            (None, None) => self.positional == other.positional,
+            _ => !self.positional.is_empty() && self.positional == other.positional,
         }
     }
 }

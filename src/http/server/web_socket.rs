@@ -23,7 +23,7 @@ use tumen_actors::call_chain;
 use tumen_actors::clock::random_u64;
 
 use self::finishing::Leftovers;
-use self::traffic::{READ_BUFFER_LEN, Unread, closing, pass_messages};
+use self::traffic::{READ_BUFFER_LEN, Unread, closing, pass_messages, shorten_reason};
 use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::security::guard::SocketLogin;
@@ -224,7 +224,7 @@ impl Terms {
 
         let is_too_long = frame.as_ref().is_some_and(|frame| frame.code == close_code::SIZE);
         let close = async {
-            drop(socket.send(Message::Close(frame)).await);
+            drop(socket.send(Message::Close(frame.map(shorten_reason))).await);
             // A connection that closes with unread data is reset, and the client may then lose the frame.
             while let Some(Ok(_)) = socket.recv().await {}
             // The rest of such a message can't be read, so only time helps.

@@ -59,7 +59,7 @@ impl Node {
         value: &T,
     ) -> Result<FencingToken> {
         let key = Name::new(key)?;
-        let json = serde_json::to_vec(value).map_err(|err| {
+        let json = crate::json::store(value).map_err(|err| {
             Error::runtime_rejection(format!("the metadata for {key} cannot be converted to JSON: {err}"))
         })?;
         let written = self.names().put_meta(&key, json.into(), self.config().call_deadline).await;
@@ -98,8 +98,8 @@ impl Node {
 }
 
 impl ClusterConfig<'_> {
-    /// Stores a value under a key in the cluster-wide configuration. The value can be of any type that serde
-    /// supports, and its JSON is limited to 64 KiB.
+    /// Stores a value under a key in the cluster-wide configuration. The value is stored as JSON of at most 64 KiB.
+    /// A value that JSON can't represent, such as `f64::INFINITY` or `Some(None)`, is rejected.
     ///
     /// After `Ok`, a majority of the voters has stored the value, so the value can't be lost, and this node
     /// reads it. On another node, [`ClusterConfig::wait_for`] waits until that node reads it. Every node sees
@@ -227,6 +227,6 @@ impl ClusterConfig<'_> {
 
 /// Encodes a value in the form in which it is stored.
 fn encode_value(value: &impl Serialize) -> Result<Json, ConfigFailure> {
-    let json = serde_json::to_string(value).map_err(|err| Invalid::ValueJson(err.to_string()))?;
+    let json = crate::json::store(value).map_err(Invalid::ValueJson)?;
     Ok(Json::new(&json)?)
 }

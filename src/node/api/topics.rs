@@ -16,16 +16,19 @@ use ractor::ActorRef;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tumen_actors::task;
 use tumen_actors::topics::PublishAcks;
+use tumen_actors::{call_chain, task};
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::topics::{self, Overflow};
 use tumen_core::encoding::Encoding;
-use tumen_core::topics::{PublishReport, TopicInfo};
+use tumen_core::topics::{PublishReport, Retention, TopicInfo};
 
 use super::admin::Admin;
 use crate::error::Result;
 use crate::node::handle::Node;
-use crate::node::topics::topic::{TopicEvent, TopicSubscription, encode_value, parse_name, topic_error};
+use crate::node::topics::topic::{
+    TopicEvent, TopicSubscription, encode_value, parse_name, store_value, topic_error,
+};
 use crate::node::topics::topic_traces;
 
 /// Default number of messages that can wait for a slow subscriber.
@@ -111,8 +114,11 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     /// Publishes `value` and retains it as this node's current value. Later subscribers on any node receive it first.
     /// The retained value stays until you retain another value, you call [`Topic::release`], or this node stops.
     ///
+    /// If a child, worker or entity calls this method, in a handler, a hook or one of its tasks, the value also replaces those
+    /// that its earlier instances have retained on other nodes.
+    ///
     /// # Errors
-    /// As [`Topic::publish`]. A node can retain values on at most 1,024 topics, and 64 MiB in total.
+    /// As [`Topic::publish`], or the value wouldn't read back as it was written. A node can retain values on at most 1,024 topics, and 64 MiB in total.
     pub fn publish_retained(&self, value: &T) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
         self.publish_value(value, true)
     }
@@ -121,17 +127,27 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         Ok(topic_traces::wrap(encode_value(value, Encoding::Named)?))
     }
 
+    /// Nodes of an earlier version can't read which actor has retained a value.
+    fn retention(&self) -> Retention {
+        let is_raised = self.node.snapshot().is_some_and(|snapshot| snapshot.is_at(Release::V0_2_0));
+        match call_chain::retainer() {
+            Some(retainer) if is_raised => Retention::ByActor(retainer),
+            _ => Retention::ByNode,
+        }
+    }
+
     fn publish_value(
         &self,
         value: &T,
         retain: bool,
     ) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
         // A retained value outlives its trace.
-        let written = if retain { encode_value(value, Encoding::Named) } else { self.encode(value) };
+        let written = if retain { store_value(value) } else { self.encode(value) };
+        let retention = if retain { self.retention() } else { Retention::None };
         let node = self.node.clone();
         let name = self.name.clone();
         async move {
-            let published = node.exchange().open()?.publish(&name, retain, written?).await;
+            let published = node.exchange().open()?.publish(&name, retention, written?).await;
             published.map_err(topic_error)
         }
     }

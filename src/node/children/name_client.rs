@@ -25,6 +25,7 @@ use tumen_core::names::children::specification::Spec;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Specification};
 use tumen_core::partitions::request::{CallError, MessageId, PublicCallError, Reply};
 use tumen_core::supervision::{Case, Role, Trouble};
+use tumen_core::wire::stable_hash;
 use tumen_core::{Kind, NodeBoot};
 
 use super::shards::ShardClient;
@@ -192,13 +193,19 @@ impl NameClient {
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
         let options = self.partitions.declared(M::CALL_DEADLINE, options);
-        let prepared = self.prepare(&message);
+        let prepared = self.prepare(name.as_bytes(), &message);
         drop(message);
         self.call_prepared(name.into(), prepared, options).map(read_reply::<M::Reply>)
     }
 
-    pub(crate) fn prepare(&self, message: &dyn AnyMessage) -> PreparedCall {
-        Ok(EncodedMessage::new(&self.sender, message)?)
+    /// Encodes a call to the actor with this name, and counts it against the budget for queues.
+    pub(crate) fn prepare(&self, receiver: &[u8], message: &dyn AnyMessage) -> PreparedCall {
+        let mut encoded = EncodedMessage::new(&self.sender, message)?;
+        self.sender
+            .outgoing()
+            .charge_body(&mut encoded.body, || stable_hash(receiver))
+            .map_err(Error::from)?;
+        Ok(encoded)
     }
 
     pub(crate) async fn call_prepared(

@@ -35,8 +35,8 @@ pub enum ConfigEvent {
         value: Option<ConfigValue>,
     },
     /// Some changes were skipped before the next event, because this subscriber was too slow or its node was
-    /// disconnected. The changes may concern any key. The following events contain only the values that still
-    /// apply.
+    /// disconnected. The changes may concern any key. The following events contain all present values, and the deletion
+    /// of each other key that this subscription has delivered. So you may keep your copy, or clear it.
     Missed {
         /// Number of changes that were skipped.
         count: u64,

@@ -15,7 +15,7 @@ use tumen_actors::codec;
 use tumen_actors::node::Runtime;
 use tumen_actors::topics::{Exchange, SubscriptionEvent};
 use tumen_core::cluster::topics::{self, MESSAGE_LEN_MAX, PublishError, TOPIC_LEN_MAX};
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding::{self, Encoding};
 use tumen_core::topics::PublishReport;
 use tumen_core::{NodeBoot, NodeName};
 
@@ -181,6 +181,13 @@ pub(crate) fn encode_value<T: Serialize>(value: &T, encoding: Encoding) -> Resul
     codec::try_pack_in(encoding, value, MESSAGE_LEN_MAX - codec::HEADER_LEN).map_err(|err| {
         Error::Topic(format!("the message cannot be encoded: {err} (at most {MESSAGE_LEN_MAX} bytes)"))
     })
+}
+
+/// As [`encode_value`], for a value that is retained.
+pub(crate) fn store_value<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes> {
+    let body = encoding::store(value).map_err(|err| Error::Topic(format!("the message {err}")))?;
+    codec::named_frame(&body, MESSAGE_LEN_MAX - codec::HEADER_LEN)
+        .map_err(|_| Error::Topic(format!("the message has more than {MESSAGE_LEN_MAX} bytes")))
 }
 
 pub(crate) fn parse_name(name: &str) -> Result<topics::Topic> {

@@ -88,7 +88,11 @@ impl WorkerClient {
         if let Some(key) = key {
             check_key(key)?;
         }
-        Ok(EncodedMessage::of(&self.sender, message, options)?)
+        let mut encoded = EncodedMessage::of(&self.sender, message, options)?;
+        let partition =
+            || key.and_then(|key| self.partitions.partition_of(key).ok()).map_or(0, |id| id.index.into());
+        self.sender.outgoing().charge_body(&mut encoded.body, partition).map_err(Error::from)?;
+        Ok(encoded)
     }
 
     #[inline]

@@ -11,11 +11,13 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tumen_actors::caller::changes;
 use tumen_actors::calls::body::{Body, PlainBody};
+use tumen_actors::overload::queue_budget::Charge;
 use tumen_actors::partitions::router::{CallOptions, Cast, LocalWorkerCall, Target, WorkerRoute};
 use tumen_actors::{call_chain, trace};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::wire::stable_hash;
 
 use super::calls::{EncodedMessage, ReplyBody, WorkerClient, read_reply};
 use super::message_names::MessageSender;
@@ -29,6 +31,8 @@ pub(crate) struct LocalMessage {
     pub(crate) id: MessageId,
     pub(crate) body: Body,
     pub(crate) message_type: MessageType,
+    /// Counts a large call. A cast is counted by its queue.
+    charge: Option<Box<Charge>>,
 }
 
 /// A [`LocalMessage`], or the error of its encoding. The box keeps a call's future small.
@@ -53,7 +57,7 @@ impl MessageSender {
         !M::IS_BUILT_IN && options.idempotency_key.is_none() && !trace::is_enabled()
     }
 
-    /// Prepares a call for which [`Self::sends_locally`] has returned true.
+    /// Prepares a message for which [`Self::sends_locally`] has returned true.
     #[inline(always)]
     pub(crate) fn prepare_local<M: Message>(&self, message: M, is_idempotent: bool) -> PreparedLocal {
         let message_type = message.message_type();
@@ -64,14 +68,33 @@ impl MessageSender {
                 encode_message(&message, Encoding::Named).map_err(|error| error.for_message(M::name()))?,
             ),
         };
-        Ok(LocalMessage { id, body, message_type })
+        Ok(LocalMessage { id, body, message_type, charge: None })
+    }
+
+    /// As [`Self::prepare_local`], and counts the call against the budget for queues.
+    #[inline(always)]
+    pub(crate) fn prepare_local_call<M: Message>(
+        &self,
+        message: M,
+        receiver: &[u8],
+        is_idempotent: bool,
+    ) -> PreparedLocal {
+        let mut prepared = self.prepare_local(message, is_idempotent)?;
+        let charge =
+            self.outgoing().charge(prepared.body.len(), || stable_hash(receiver)).map_err(Error::from)?;
+        prepared.charge = charge.map(Box::new);
+        Ok(prepared)
     }
 }
 
 impl LocalMessage {
     /// Encodes the message for the general way.
     pub(crate) fn encode(&mut self) -> EncodedMessage {
-        EncodedMessage::named(self.id, self.body.take().into_bytes(), self.message_type)
+        let mut body = self.body.take().into_bytes();
+        if let Some(charge) = self.charge.take() {
+            body = charge.attach(body);
+        }
+        EncodedMessage::named(self.id, body, self.message_type)
     }
 
     /// Returns the value of a call whose attempt has succeeded with these bytes.
@@ -168,7 +191,7 @@ impl WorkerClient {
         partition: PartitionId,
         prepared: PreparedLocal,
     ) -> Result<()> {
-        let LocalMessage { id, body, message_type } = prepared.map_err(|error| *error)?;
+        let LocalMessage { id, body, message_type, .. } = prepared.map_err(|error| *error)?;
         let runtime = self.partitions.runtime();
         runtime.router().count_key(key, id);
         self.partitions.check_served(|| Ok(partition))?;

@@ -3,9 +3,11 @@
 pub(crate) mod keyed_calls;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_actors::node::Runtime;
+use tumen_actors::overload::queue_budget::OutgoingCalls;
 use tumen_core::SortedMap;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::message_names::short_name;
@@ -60,11 +62,17 @@ impl MessageNames {
 pub(crate) struct MessageSender {
     runtime: Runtime,
     pub(crate) names: MessageNames,
+    outgoing: OutgoingCalls,
 }
 
 impl MessageSender {
-    pub(crate) const fn new(runtime: Runtime, names: MessageNames) -> Self {
-        Self { runtime, names }
+    pub(crate) fn new(runtime: Runtime, names: MessageNames) -> Self {
+        let outgoing = OutgoingCalls::new(Arc::clone(runtime.lease_guard().actor_tracker().queue_budget()));
+        Self { runtime, names, outgoing }
+    }
+
+    pub(crate) const fn outgoing(&self) -> &OutgoingCalls {
+        &self.outgoing
     }
 
     pub(crate) const fn runtime(&self) -> &Runtime {

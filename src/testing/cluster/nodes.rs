@@ -16,6 +16,12 @@ impl TestCluster {
         self.note(format_args!("interrupt {work:?} on {number}"));
     }
 
+    /// Lets a node's disk fail right after this many further durable writes. The future completes when it has.
+    #[doc(hidden)]
+    pub fn fail_after_writes(&self, number: usize, writes: u64) -> impl Future<Output = ()> + use<> {
+        self.disk(number).expect("the node has a disk: use `disks()` or `data_dir`").kill_after_writes(writes)
+    }
+
     /// Crashes a node as a power failure does. No hook runs. The node's disk keeps everything that was fsynced, and a
     /// random part of the rest. Tasks that the application spawned keep running.
     ///

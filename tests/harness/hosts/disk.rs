@@ -16,15 +16,20 @@ pub struct Disk {
 impl Disk {
     /// Replaces `fsync` in the node's further runs.
     pub fn attach(node: &mut Node) -> Self {
-        let data = node.data_dir();
+        let (disk, variables) = Self::for_directory(node.data_dir());
+        node.envs.extend(variables);
+        disk
+    }
+
+    /// Also returns the variables with which a node has to start.
+    pub fn for_directory(data: PathBuf) -> (Self, [(String, String); 2]) {
         let [source, library, flag] = ["c", "so", "hangs"].map(|extension| data.with_extension(extension));
         fs::write(&source, include_str!("hanging_fsync.c")).unwrap();
         let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
         assert!(built.unwrap().success(), "cc cannot build {}", source.display());
-        for (name, path) in [("LD_PRELOAD", &library), ("FSYNC_HANGS_WHILE", &flag)] {
-            node.envs.push((name.to_owned(), path.to_str().unwrap().to_owned()));
-        }
-        Self { data, flag }
+        let variables = [("LD_PRELOAD", &library), ("FSYNC_HANGS_WHILE", &flag)];
+        let variables = variables.map(|(name, path)| (name.to_owned(), path.to_str().unwrap().to_owned()));
+        (Self { data, flag }, variables)
     }
 
     /// Lets each fsync wait until [`Self::resume`].

@@ -5,7 +5,7 @@ use tumen::collections::{List, Map, Queue};
 use tumen::prelude::*;
 use tumen_harness::http::Http;
 
-use super::{Instant, PATIENCE, Shops};
+use super::{Instant, LineNodes, PATIENCE, run_node};
 
 macro_rules! depot {
     ($name:ident, $parcel:ident { $($note:ident)? }, $key:ty) => {
@@ -101,7 +101,7 @@ pub(super) fn run(depot: fn(tumen::Builder) -> tumen::Builder) {
     });
 }
 
-impl Shops {
+impl LineNodes {
     /// Retries a call while the cluster is unavailable and has changed nothing.
     fn post(&self, path: &str, body: &Value) -> Value {
         tumen_harness::wait_until("a call is served", PATIENCE, || {
@@ -117,7 +117,7 @@ impl Shops {
 
 #[test]
 fn an_older_version_moves_items_whole_rejects_other_keys_and_shows_both() {
-    let shops = Shops::start("new depot");
+    let shops = LineNodes::start("new depot", run_node);
     assert_eq!(shops.post("/entities/depot/a/accept", &json!({ "weight": 7 })), Value::Null);
     for at in 0..3 {
         shops.stop(at);
@@ -134,7 +134,7 @@ fn an_older_version_moves_items_whole_rejects_other_keys_and_shows_both() {
 #[test]
 #[ignore = "writes and takes 400,000 items"]
 fn a_step_costs_the_same_however_many_of_100_000_items_are_taken() {
-    let shops = Shops::start("new depot");
+    let shops = LineNodes::start("new depot", run_node);
     for way in ["front", "back", "queue", "list"] {
         let call = |method: &str, count: u64| {
             shops.post(&format!("/entities/pile/{way}/{method}"), &json!({ "way": way, "count": count }))

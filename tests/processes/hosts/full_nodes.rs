@@ -5,7 +5,6 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Resource, Rlimit, setrlimit};
 use tumen_harness::node::bare;
 use tumen_harness::{Cluster, PATIENCE, check, hosts, wait_until};
 
@@ -123,19 +122,6 @@ fn filled_disks_end_no_node() {
     let cluster = Cluster::prepare(3, options());
     (0..3).for_each(|number| mount_small_disk(&cluster.node(number).data_dir()));
     fills_restarts_and_resumes(cluster, "disk", 60_000_000);
-}
-
-#[test]
-#[ignore = "needs network namespaces: .ci/full hosts"]
-fn filled_memory_ends_no_node() {
-    if hosts::has_passed() {
-        return;
-    }
-    // The nodes inherit it.
-    setrlimit(Resource::Data, Rlimit { current: Some(500_000_000), maximum: None }).unwrap();
-    // In this format all values stay in memory.
-    let options = options().flags(&["--initial-format", "2"]);
-    fills_restarts_and_resumes(Cluster::prepare(3, options), "memory", 100_000_000);
 }
 
 #[test]

@@ -168,7 +168,9 @@ impl ChildActor {
         start_info: Box<ChildStartInfo>,
         on_started: impl FnOnce(),
     ) -> ChildExit {
-        let mut state = match catch_crash(Box::pin(self.begin(*start_info))).await {
+        let fence = start_info.number.0.into();
+        let mut state = match catch_crash(Box::pin(call_chain::fenced(fence, self.begin(*start_info)))).await
+        {
             Ok(state) => state,
             Err(error) => return ChildExit::NotStarted(error.to_string()),
         };
@@ -176,8 +178,8 @@ impl ChildActor {
 
         let served =
             call_chain::scope(state.label.clone(), CallChain::EMPTY, self.serve(&receiver, &mut state));
-        let result = match catch_crash(served).await {
-            Ok(next) => catch_crash(Box::pin(self.end(&mut state, next))).await,
+        let result = match catch_crash(call_chain::fenced(fence, served)).await {
+            Ok(next) => catch_crash(Box::pin(self.end(&mut state, fence, next))).await,
             Err(error) => Err(error),
         };
 
@@ -198,6 +200,7 @@ impl ChildActor {
         self.tasks.attach(Owner {
             supervised: self.control.supervised.clone(),
             label: label.clone(),
+            fence: start_info.number.0.into(),
             entity_policy: None,
             waker: alarm.context().waker().clone(),
         });
@@ -274,12 +277,12 @@ impl ChildActor {
     }
 
     /// Takes the last steps of an instance. `Next::Continue` means that its inbox was told to stop, so no hook runs.
-    async fn end(&self, state: &mut ChildState, next: Next) -> Result<(), Crash> {
+    async fn end(&self, state: &mut ChildState, fence: u128, next: Next) -> Result<(), Crash> {
         let supervised = &self.control.supervised;
         match next {
             Next::Continue => Ok(()),
             Next::Stop { moves } => {
-                call_chain::as_part_of(state.label.clone(), self.stop(state, moves)).await
+                call_chain::as_part_of(state.label.clone(), fence, self.stop(state, moves)).await
             }
             Next::Restart => {
                 supervised.request_stop();

@@ -45,6 +45,10 @@ impl PartitionReports {
                     tracing::warn!(%error, topic = condition.topic, "report about partitions not published");
                 }
             }
+            if let Err(error) = self.snapshots.publish(self.replication.replicas().snapshot_problems()) {
+                tracing::warn!(%error, "report about state snapshots not published");
+            }
+
             let reasons = self.conditions();
             if reasons != known {
                 known = reasons;
@@ -58,7 +62,18 @@ impl PartitionReports {
         self.conditions
             .iter()
             .filter_map(|condition| self.affected_by(condition).map(condition.reason))
+            .chain(self.failing_snapshots())
             .collect()
+    }
+
+    /// Returns the report of the first member whose replicas get no state snapshots. Usually all have the same cause.
+    fn failing_snapshots(&self) -> Option<Reason> {
+        let snapshot = self.view.snapshots.newest()?;
+        let reports = collect_or_warn(&self.snapshots, |boot| snapshot.names(boot));
+        reports.into_iter().find_map(|(boot, report)| {
+            let (troubled, cause) = report?;
+            Some(Reason::SnapshotsFailing { node: boot.node, troubled, cause })
+        })
     }
 
     fn affected_by(&self, condition: &Condition) -> Option<Troubled> {

@@ -7,8 +7,8 @@ use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::Row;
 
-use super::ReplicatedState;
-use crate::calls::MachineError;
+use super::{ReplicatedState, StateError};
+
 use crate::calls::state_machine::StateMachine;
 use crate::table::Table;
 
@@ -25,26 +25,26 @@ struct CopiedMachine {
     /// The query that reads it.
     query: MessageId,
     /// The error concerns only a backup that wants this kind.
-    machine: Result<Box<dyn StateMachine>, MachineError>,
+    machine: Result<Box<dyn StateMachine>, StateError>,
 }
 
 impl ReplicatedState {
     /// Copies the table, and the workers that can be backed up.
-    pub(crate) fn copy_for_consistent_snapshot(&self) -> FrozenState {
+    pub(crate) fn copy_for_consistent_snapshot(&mut self) -> FrozenState {
         let table = self.table.copy();
         // Read through a separate table, so that the primary's keys aren't locked during the copy.
         let keys =
             Table::of(self.table.committed()).read().keys_by_time().map(|(_, row)| row.clone()).collect();
 
         let mut machines = Vec::new();
-        for (index, kind) in self.kinds.iter().enumerate() {
+        for (index, kind) in self.kinds.clone().iter().enumerate() {
             let query = read_id(kind.name.as_str());
             if self.partition.group == GroupId::Users && self.kinds.kind_of(query) != Some(index) {
                 continue;
             }
             let mut empty = (kind.factory)();
             let is_in_table = empty.attach_to_table(&table).is_some();
-            let machine = if is_in_table { Ok(empty) } else { self.state_machines[index].fork() };
+            let machine = if is_in_table { Ok(empty) } else { self.fork(index) };
             machines.push(CopiedMachine { query, machine });
         }
         FrozenState { table, keys, machines }
@@ -52,6 +52,11 @@ impl ReplicatedState {
 }
 
 impl FrozenState {
+    /// Returns whether a worker could be copied only with its history.
+    pub(crate) fn needs_histories(&self) -> bool {
+        self.machines.iter().any(|copied| matches!(copied.machine, Err(StateError::NeedsHistories)))
+    }
+
     /// Runs the query by which a backup reads a worker.
     pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match self.machines.iter().find(|copied| copied.query == message).map(|copied| &copied.machine) {

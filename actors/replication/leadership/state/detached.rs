@@ -121,14 +121,7 @@ pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(),
     let truncated = || MachineError::unreadable(ReadError::Truncated);
     let mut kinds = format::read(&KindIdTable::new([]), salvaged).map_err(MachineError::unreadable)?;
     let (kind, data) = kinds.pop().ok_or_else(truncated)?;
-    let (stored, changes) = data.into_parts(KindId::Name(kind));
-    if let Some(stored) = stored {
-        worker.read_state(&stored)?;
-    }
-    for change in changes {
-        worker.apply_all(&[change.ok_or_else(truncated)?])?;
-    }
-    Ok(())
+    data.load_into(KindId::Name(kind), worker)
 }
 
 /// The changes of rows in a log entry. `None`: it cannot be read.

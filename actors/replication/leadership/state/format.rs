@@ -17,6 +17,7 @@ use tumen_core::partitions::entry::{Change, KindId};
 use tumen_core::table::Payload;
 
 use crate::calls::state_machine::{StateFormat, StoredState};
+use crate::calls::{MachineError, StateMachine};
 use crate::table::TableError;
 
 /// Replaces the count of kinds in a snapshot that identifies kinds by name.
@@ -40,6 +41,11 @@ impl KindData {
         Self { state: Some(state), changes: Vec::new() }
     }
 
+    /// Returns whether it is a state of no bytes, without changes.
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     pub(super) fn push(&mut self, change: &Change) {
         self.changes.put_u8(byte_of(change.encoding));
         self.changes.put_u32_le(change.payload.encoded_len() as u32);
@@ -49,6 +55,23 @@ impl KindData {
     /// Length of the changes in bytes.
     pub(super) const fn changes_len(&self) -> usize {
         self.changes.len()
+    }
+
+    /// Length of the state and the changes in bytes.
+    pub(super) fn len(&self) -> usize {
+        self.state.as_ref().map_or(0, |state| state.bytes.len()) + self.changes.len()
+    }
+
+    /// Reads the state into a new worker, and applies the changes.
+    pub(super) fn load_into(self, kind: KindId, worker: &mut dyn StateMachine) -> Result<(), MachineError> {
+        let (stored, changes) = self.into_parts(kind);
+        if let Some(stored) = stored {
+            worker.read_state(&stored)?;
+        }
+        for change in changes {
+            worker.apply_all(&[change.ok_or_else(|| MachineError::unreadable(ReadError::Truncated))?])?;
+        }
+        Ok(())
     }
 
     /// Copies the state, because a slice would keep the whole snapshot in memory.

@@ -34,16 +34,16 @@ pub(crate) enum WithRows {
 
 impl ReplicatedState {
     /// Serialises everything: position, sessions, and each worker's state.
-    pub(crate) fn snapshot(&self, rows: WithRows) -> Result<StateParts, StateError> {
-        self.serialise(WithData::All, rows)
+    pub(crate) fn snapshot(&mut self, rows: WithRows) -> Result<StateParts, StateError> {
+        self.checking(|state| state.serialise(WithData::All, rows))
     }
 
     /// As [`Self::snapshot`], without the data that the workers only keep for another version.
-    pub(crate) fn snapshot_for_comparison(&self, rows: WithRows) -> Result<StateParts, StateError> {
+    pub(crate) fn snapshot_for_comparison(&mut self, rows: WithRows) -> Result<StateParts, StateError> {
         self.serialise(WithData::Known, rows)
     }
 
-    fn serialise(&self, with_data: WithData, with_rows: WithRows) -> Result<StateParts, StateError> {
+    fn serialise(&mut self, with_data: WithData, with_rows: WithRows) -> Result<StateParts, StateError> {
         let rows = self.table.committed();
         let unwritable = |err: String| StateError::Unwritable(err);
         if with_rows == WithRows::All && rows.stored().is_some() {
@@ -59,7 +59,7 @@ impl ReplicatedState {
         // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
         let kind_ids = self.kind_ids.clone().unwrap_or_else(|| KindIdTable::new([]));
         let mut kinds = self.unregistered.clone();
-        for (index, (kind, machine)) in self.kinds.iter().zip(&self.state_machines).enumerate() {
+        for (index, kind) in self.kinds.clone().iter().enumerate() {
             if let Some(part) = self.table_parts[index]
                 && with_rows == WithRows::Resident
             {
@@ -75,23 +75,15 @@ impl ReplicatedState {
                 continue;
             }
 
-            // Leaving these changes out would lose their effect for all nodes.
-            if let Some((state, changes)) = machine.replay()
-                && with_data == WithData::All
-            {
-                let mut data = KindData::of(state.clone());
-                changes.iter().for_each(|change| data.push(change));
-                kinds.insert(kind.name.clone(), data);
-                continue;
-            }
-
-            let state = match with_data {
-                WithData::All => machine.write_state(),
-                WithData::Known => machine.write_known_state(),
+            let data = match with_data {
+                WithData::All => self.write_worker(index)?,
+                WithData::Known => {
+                    let state = self.state_machines[index].write_known_state();
+                    KindData::of(state.map_err(|err| unwritable(format!("{}: {err}", kind.name)))?)
+                }
             };
-            let state = state.map_err(|err| unwritable(format!("{}: {err}", kind.name)))?;
-            if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
-                kinds.insert(kind.name.clone(), KindData::of(state));
+            if !(data.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
+                kinds.insert(kind.name.clone(), data);
             }
         }
 
@@ -153,6 +145,9 @@ impl ReplicatedState {
                 self.state_machines[index].read_state(&stored).map_err(|err| err.to_string())?;
             self.is_partial |= completeness == Completeness::Partial;
             self.has_data[index] = true;
+            if self.state_machines[index].may_become_unreadable() {
+                self.histories.count(stored.bytes.len());
+            }
         }
 
         for change in changes {

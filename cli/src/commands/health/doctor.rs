@@ -146,6 +146,12 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.push(Finding::new("unknown_data", format!("Versions differ: {}.", reason.message), advice));
     }
 
+    if let Some(reason) = super::cluster_health::reasons(client, "snapshots_failing")?.pop() {
+        let advice = "If a field is named, deploy a type that reads what it writes, for example with #[serde(default)]. \
+            Otherwise the node's log has the reason.";
+        found.push(Finding::new("snapshots_failing", format!("Logs grow: {}.", reason.message), advice));
+    }
+
     if let Some(reason) = super::cluster_health::reasons(client, "kind_undeclared")?.pop() {
         let advice = "If you renamed the kind, deploy it under its old name. Delete the data only once you no longer \
             need to roll back.";

@@ -47,6 +47,8 @@ pub struct MemoryUsage {
     pub logs: u64,
     /// Size of the largest replica's state in memory.
     pub largest: u64,
+    /// The part of `states` that belongs to replicated workers.
+    pub workers: u64,
 }
 
 /// The state of one resource.
@@ -103,15 +105,16 @@ impl DiskUsage {
 impl MemoryWatch {
     /// Records a measurement and computes the budget. `previous` is the level of the last check.
     pub fn budget(&mut self, usage: &MemoryUsage, previous: Level) -> Budget {
-        let MemoryUsage { limit, resident, states, logs, largest } = *usage;
+        let MemoryUsage { limit, resident, states, logs, largest, workers } = *usage;
         let held = states + logs;
         self.resident_peak = self.resident_peak.max(resident);
         self.held_peak = self.held_peak.max(held);
         let used = resident.min(self.resident_peak.saturating_sub(self.held_peak - held));
         let reserve = (limit / 4).clamp(RESERVE_MIN, MEMORY_RESERVE_MAX);
-        // A state snapshot needs two copies in memory, and a transfer may run concurrently.
+        // Writing and checking a state snapshot needs three copies, and a transfer may run concurrently. A failover or a backup
+        // copies every worker.
         let free = limit.saturating_sub(resident);
-        let needed = used + 4 * largest;
+        let needed = used + 4 * largest + workers;
         let capacity = limit.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = limit.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget::new(Resource::Memory, previous, Amounts { limit, free, reserve, room: capacity, slack, logs })

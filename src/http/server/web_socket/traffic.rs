@@ -108,6 +108,11 @@ fn closing_for(error: axum::Error) -> Option<CloseFrame> {
     }
 }
 
+/// RFC 6455 allows 125 bytes in a control frame, and the code takes two of them.
+pub(super) fn shorten_reason(CloseFrame { code, reason }: CloseFrame) -> CloseFrame {
+    CloseFrame { code, reason: reason[..reason.floor_char_boundary(123)].into() }
+}
+
 pub(super) fn closing(code: u16, reason: &'static str) -> Option<CloseFrame> {
     Some(CloseFrame { code, reason: reason.into() })
 }
@@ -168,5 +173,16 @@ impl Unread {
 
     const fn is_full(&self) -> bool {
         self.len >= UNREAD_LEN_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_reason_ends_at_a_character_within_the_limit() {
+        let frame = shorten_reason(CloseFrame { code: 4000, reason: "я".repeat(100).into() });
+        assert_eq!(frame.reason.as_str(), "я".repeat(61));
     }
 }

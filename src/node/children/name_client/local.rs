@@ -78,7 +78,7 @@ impl NameClient {
     /// Sends a cast. If the child can't take it now, the cast continues on the general way.
     #[inline]
     pub(crate) fn cast_local(&self, child: &LocalChild<'_>, prepared: PreparedLocal) -> Result<()> {
-        let LocalMessage { id, mut body, message_type } = prepared.map_err(|error| *error)?;
+        let LocalMessage { id, mut body, message_type, .. } = prepared.map_err(|error| *error)?;
         let options =
             CallOptions { idempotent: message_type.is_idempotent, ..self.partitions.call_options() };
         if self.partitions.check_not_restoring().is_ok() && call_chain::cause().is_empty() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use tumen_actors::names::children::child::{ChildFactory, ChildStartInfo, FactoryError};
 use tumen_core::Kind;
-use tumen_core::names::Arguments;
+
 use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::names::children::shards::{self, COUNT_MAX, Mapping, SetCommand};
 use tumen_core::names::{Name, Specification};
@@ -36,7 +36,7 @@ impl DeclaredSet {
         child: Result<(Specification, Bytes)>,
     ) -> Result<Self> {
         let rejection = |err: String| Error::Registration(format!("the set of shards {name:?} {err}"));
-        let (mut spec, value) = child?;
+        let (spec, value) = child?;
         Kind::new(name).map_err(|err| rejection(format!("has an invalid name: {err}")))?;
         if count > COUNT_MAX {
             return Err(rejection(format!("has the count {count}, and the limit is {COUNT_MAX}")));
@@ -51,9 +51,6 @@ impl DeclaredSet {
             ));
         }
 
-        if spec.args.len() > ARGS_LEN_MAX {
-            spec.args = Arguments { named: &[], ..Arguments::read(&spec.args) }.write();
-        }
         let len = spec.args.len();
         if len > ARGS_LEN_MAX {
             return Err(rejection(format!("has {len} bytes of arguments, and the limit is {ARGS_LEN_MAX}")));
