@@ -7,7 +7,7 @@
 //!          ┌─────────┴──────────┐
 //!       network             simulated        in the crate tumen-lab: one process, tokio's clock, a seed
 //!       │
-//!       ├ listener      one port: handshake, mutual proof of the cookie, greeting, limits
+//!       ├ listener      one port: encryption, handshake, mutual proof of the cookie, greeting, limits
 //!       ├ loopback      identity of the machine and its network namespace, for proofs of a crash
 //!       ├ dialler       dials seeds, reconnects to known nodes, with a growing delay
 //!       ├ link          a session: its lanes open, run and end together
@@ -40,6 +40,7 @@ mod link;
 mod link_task;
 mod listener;
 pub mod network;
+mod opening;
 mod outbox;
 mod progress;
 mod relay;
@@ -67,6 +68,7 @@ pub use bulk_stream::{BulkSink, BulkStream, ServeBulk};
 use channels::{CHANNELS, SERVICES};
 pub use channels::{CHUNK_LEN_MAX, CONTROL_LEN_MAX, Channel, DATA_LEN_MAX, SendError, Service};
 pub use cookies::{Cookie, Cookies};
+pub use opening::Encryption;
 use relay::Relay;
 pub use request::{
     Deadline, IncomingRequest, LaneError, ReplyHandler, ReplyTo, Responder, Serve, ServeError,

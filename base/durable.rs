@@ -74,6 +74,21 @@ pub fn write(path: &Path, mode: u32, fill: impl FnOnce(&mut dyn Write) -> io::Re
     sync_name(path)
 }
 
+/// Creates a file as a whole unless it exists, and waits until the disk has it. Of several processes, only one creates it.
+///
+/// # Errors
+/// The operating system's error.
+pub fn create_once(path: &Path, mode: u32, contents: &[u8]) -> io::Result<()> {
+    let mut partial =
+        tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(parent_of(path))?;
+    partial.write_all(contents)?;
+    partial.as_file().sync_all()?;
+    match partial.persist_noclobber(path) {
+        Err(failure) if failure.error.kind() != ErrorKind::AlreadyExists => Err(failure.error),
+        _ => sync_name(path),
+    }
+}
+
 /// Renames a file whose contents are on disk, and waits until the disk has the new name.
 ///
 /// # Errors

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,8 +10,7 @@ use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use tumen::config::Value;
-use tumen_actors::transport::tls::TlsFiles;
-use tumen_core::NodeName;
+
 use tumen_core::cluster::placement::snapshot::Mode;
 
 use crate::bench::measuring::default_threads;
@@ -20,9 +19,6 @@ use crate::bench::{
     assign, calls, child, children, config, deploy, entities, failover, handover, indexes, names, presence,
     projections, pubsub, route, skew, streams, tables, tls, waits, write,
 };
-
-/// Writes an authority and one certificate for these nodes into a directory.
-pub type IssueCertificate = fn(&Path, &[NodeName]) -> Result<TlsFiles, Box<dyn Error>>;
 
 /// Options of `tumen bench`.
 #[derive(Clone, Debug, Args)]
@@ -281,7 +277,7 @@ fn measure_skew(args: &BenchArgs) -> Result<skew::Figures, Box<dyn Error>> {
 }
 
 /// Runs one benchmark. `allocations` returns the number of allocations that the current thread has made.
-pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertificate) -> ExitCode {
+pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64) -> ExitCode {
     match args.name {
         Bench::Route => {
             let figures = route::measure(allocations);
@@ -325,7 +321,7 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
         Bench::Indexes => {
             run_rounds(args, |rounds, threads| indexes::measure(args.entities, rounds, threads))
         }
-        Bench::Tls => run_rounds(args, |rounds, threads| tls::measure(rounds, threads, issue)),
+        Bench::Tls => run_rounds(args, tls::measure),
         Bench::Write => match write::measure(args.rounds.unwrap_or(5) as usize, args.mode, args.steady) {
             Ok(figures) => print_figures(args.json, &figures, || format_writes(&figures)),
             Err(error) => {

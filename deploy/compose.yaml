@@ -1,4 +1,4 @@
-# Three nodes on one machine, without TLS. The dashboard is at http://127.0.0.1:8101/.
+# Three nodes on one machine, without certificates. The dashboard is at http://127.0.0.1:8101/.
 #   (umask 077; printf 'TUMEN_COOKIE=%s\nTUMEN_HTTP_TOKEN=%s\n' $(openssl rand -hex 32) $(openssl rand -hex 32) > deploy/.env)
 #   docker compose -f deploy/compose.yaml up --wait
 # Compose reads the secrets from deploy/.env, so they work in every terminal. Git and the image build ignore that file.
@@ -17,6 +17,8 @@ x-node: &node
   environment: &environment
     TUMEN_COOKIE: ${TUMEN_COOKIE:?create deploy/.env as the first lines of compose.yaml show}
     TUMEN_HTTP_TOKEN: ${TUMEN_HTTP_TOKEN:?create deploy/.env as the first lines of compose.yaml show}
+    # The HTTP ports are published on loopback only, so the token stays on this machine.
+    TUMEN_HTTP_TLS: optional
     TUMEN_LISTEN: ":7100"
     TUMEN_HTTP_ADDR: ":8080"
     TUMEN_JOIN: node-1:7100,node-2:7100,node-3:7100

@@ -102,6 +102,8 @@ spec:
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
+            # The token crosses the pods' network in plain text. Unless a mesh encrypts that, use certificates as in kubernetes.yaml.
+            - { name: TUMEN_HTTP_TLS, value: optional }
           ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start.
           # `arbiter=may-fail` keeps a pod in the service while the API server is unreachable, or the other pod has crashed.

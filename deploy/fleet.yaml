@@ -88,6 +88,8 @@ spec:
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
+            # The token crosses the pods' network in plain text. Unless a mesh encrypts that, use certificates as in kubernetes.yaml.
+            - { name: TUMEN_HTTP_TLS, value: optional }
           ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start. `arbiter=may-fail` matters once you add an arbiter.
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }

@@ -7,7 +7,7 @@
 //! curl -d '{"millis": 30000}' http://127.0.0.1:8101/entities/queue/users/lease
 //! curl -d '{"id": 1, "attempt": 1, "then": {"queue": "mail", "payload": "welcome ann"}}' \
 //!     http://127.0.0.1:8101/entities/queue/users/complete
-//! curl http://127.0.0.1:8101/entities/queue/mail
+//! curl --oauth2-bearer "$(cat ~/.local/state/tumen/token)" http://127.0.0.1:8101/entities/queue/mail
 //! ```
 //!
 //! Each change stores the whole entity, so spread a long queue over several keys, such as `mail-0` to `mail-63`.

@@ -35,6 +35,7 @@ mod arbiter;
 mod check;
 mod data_location;
 mod duration;
+mod generated_secret;
 #[cfg(test)]
 mod input_tests;
 mod layer;
@@ -56,10 +57,13 @@ use setting::settings_table;
 pub use crate::address::Address;
 pub use address::{Http, HttpSeed, Listen, Seed};
 pub(crate) use data_location::{Program, path_in_variable};
+#[doc(hidden)]
+pub use generated_secret::GeneratedSecret;
 pub use layer::{Layer, Source};
 pub(crate) use rules::cluster_value;
 pub use setting::Setting;
 pub use size::Size;
+pub use tumen_actors::transport::Encryption;
 pub use tumen_actors::transport::tls::TlsMode;
 pub use tumen_core::cluster::membership::labels::{InvalidLabels, Labels};
 pub use value::{HttpTls, LogFormat, Secret, Value};
@@ -263,7 +267,9 @@ settings_table! {
         plain stop_delay: Duration = "0s" [in "0s" to "1h"];
     }
     "Secrets" {
-        /// Secret that all nodes of a cluster share. Without it the node connects only to nodes on its own machine.
+        /// Secret that all nodes of a cluster share, with at least 16 bytes. It authenticates the nodes and their encrypted
+        /// connections. Without it the node connects only to nodes on its own machine, and uses the file `cookie` that it
+        /// generates in `$XDG_STATE_HOME/tumen`, or else in `~/.local/state/tumen`.
         maybe cookie: Secret;
         /// File that contains the cookie, as an alternative to `cookie`. To rotate the cookie, write several cookies
         /// into the file, one per line. The node presents the first cookie and accepts all of them. SIGHUP or
@@ -271,7 +277,8 @@ settings_table! {
         /// other line with a space is rejected.
         maybe cookie_file: PathBuf;
         /// Token that HTTP requests must present (`Authorization: Bearer …`), except for `GET /health` and `GET /ready`.
-        /// Without it the node serves HTTP only to its own machine.
+        /// Without it the node serves HTTP only to its own machine, and generates the file `token` next to its cookie.
+        /// The routes and methods that your program declares then need no token.
         maybe http_token: Secret;
         /// File with the token, as an alternative to `http_token`. It may contain several tokens, one per line; the node
         /// accepts each of them. SIGHUP or `tumen reload` reads the file again.
@@ -285,8 +292,15 @@ settings_table! {
         /// File with tokens of the role `write`, one per line. They also permit writing keys and sending messages, but no
         /// changes to the cluster or its configuration.
         maybe http_write_token_file: PathBuf;
+        /// Lets every program on this machine use all routes without a token, unless `http_token` is set. Use it only for
+        /// tests and on a machine with a single user, and never behind a proxy.
+        plain http_open: bool = "false";
     }
     "Encryption" {
+        /// Which connections between nodes without certificates are encrypted. `auto` means all except those over loopback.
+        /// Choose `off` only if something else encrypts them, such as a service mesh. A connection is encrypted if either
+        /// node wants that.
+        plain encryption: Encryption = "auto";
         /// PEM file with the certificate authorities (CAs) that sign the nodes' certificates. `tumen certs init`
         /// creates a CA. TLS needs this file, `tls_cert_file` and `tls_key_file`. The node reloads these files when
         /// they change.
@@ -296,12 +310,13 @@ settings_table! {
         maybe tls_cert_file: PathBuf;
         /// PEM file with the private key of this node's certificate.
         maybe tls_key_file: PathBuf;
-        /// Which connections use TLS if the node has a certificate. With `require`, all connections do. With `prefer`,
-        /// the connections that this node opens do. With `accept`, only connections that other nodes open with TLS do.
-        /// To enable TLS in a running cluster, do three rolling restarts: with `accept`, then `prefer`, then `require`.
+        /// With `require`, a node that has a certificate accepts only peers and clients that use TLS certificates. With
+        /// `prefer`, it also accepts others. To introduce certificates in a running cluster, do two rolling restarts: with
+        /// `prefer`, and then with `require`.
         plain tls_mode: TlsMode = "require";
-        /// `optional` also serves plain HTTP if `tls_mode` is `require`, for a proxy that terminates TLS. `GET /health` and
-        /// `GET /ready` never need TLS.
+        /// `required` means that an HTTP port beyond loopback needs a certificate. With `optional` it serves plain HTTP,
+        /// so choose that only if something else protects the tokens, such as a proxy that terminates TLS. `GET /health`
+        /// and `GET /ready` never need TLS.
         plain http_tls: HttpTls = "required";
         /// Interval at which the node checks the three TLS files for changes. The node loads the files once two checks
         /// find the same valid contents. With `0s`, only SIGHUP and `tumen reload` load them.
@@ -450,7 +465,12 @@ impl Config {
                     if file.is_open_to_others {
                         warnings.push(Warning::ReadableSecret { path: path.clone() });
                     }
-                    warnings.extend(rules::short_secret_warning(name, &file.secret));
+                    if name == "cookie"
+                        && let Err(reason) = rules::check_cookie(&file.secret)
+                    {
+                        problems.push(Problem::new(format!("{} {reason}", path.display())));
+                    }
+                    warnings.extend(rules::short_token_warning(name, &file.secret));
                     notes.extend(file.notes);
                     Some(file.secret)
                 }
@@ -580,9 +600,9 @@ impl Config {
         Some(TlsFiles { ca, cert, key: self.tls_key_file.clone()? })
     }
 
-    /// Returns `https` if this node opens its connections with TLS, and otherwise `http`.
+    /// Returns `https` if this node has a certificate, and otherwise `http`.
     pub fn http_scheme(&self) -> &'static str {
-        if self.tls_cert_file.is_some() && self.tls_mode != TlsMode::Accept { "https" } else { "http" }
+        if self.tls_cert_file.is_some() { "https" } else { "http" }
     }
 
     /// True if the HTTP interface serves only probes without TLS.

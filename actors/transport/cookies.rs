@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use sha2::{Digest, Sha256};
 
 /// The secret that all nodes of a cluster share. It never crosses the wire and is never printed.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Cookie(Arc<[u8]>);
 
 impl Cookie {
@@ -24,8 +24,7 @@ impl Cookie {
         Self(secret.into())
     }
 
-    /// Returns the empty cookie, for nodes without a configured one. It protects against no caller, so such nodes serve
-    /// loopback only.
+    /// Returns the empty cookie, which simulated nodes use, and 0.1.14 if none is configured. It protects against no caller.
     pub fn none() -> Self {
         Self::default()
     }
@@ -44,20 +43,32 @@ impl fmt::Debug for Cookie {
 
 /// The accepted cookies, of which the node proves the first. Clones share one list. Existing sessions survive a change.
 #[derive(Clone)]
-pub struct Cookies(Arc<ArcSwap<Vec<Cookie>>>);
+pub struct Cookies {
+    accepted: Arc<ArcSwap<Vec<Cookie>>>,
+    is_generated: bool,
+}
 
 impl Cookies {
     /// Uses the cookies in this order. An empty list means [`Cookie::none`].
     pub fn new(cookies: Vec<Cookie>) -> Self {
-        Self(Arc::new(ArcSwap::from_pointee(or_none(cookies))))
+        Self { accepted: Arc::new(ArcSwap::from_pointee(or_none(cookies))), is_generated: false }
+    }
+
+    /// Uses a cookie that nobody has configured. Peers of 0.1.14 need none, until the cluster's version is raised.
+    pub fn generated(cookies: Vec<Cookie>) -> Self {
+        Self { is_generated: true, ..Self::new(cookies) }
+    }
+
+    pub(crate) const fn is_generated(&self) -> bool {
+        self.is_generated
     }
 
     /// Replaces the cookies for all connections that are opened from now on. Returns true if they differ from the
     /// previous ones.
     pub fn replace(&self, cookies: Vec<Cookie>) -> bool {
         let cookies = Arc::new(or_none(cookies));
-        let before = self.0.swap(Arc::clone(&cookies));
-        !before.iter().map(Cookie::as_bytes).eq(cookies.iter().map(Cookie::as_bytes))
+        let before = self.accepted.swap(Arc::clone(&cookies));
+        before != cookies
     }
 
     /// Returns 32 bits for each cookie: enough to tell two clusters apart, and too few to stand in for the cookie.
@@ -66,12 +77,14 @@ impl Cookies {
             let hash = Sha256::new().chain_update("tumen arbiter").chain_update(cookie.as_bytes()).finalize();
             u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
         };
-        self.0.load().iter().map(digest).collect()
+        // A record that 0.1.14 has written without a cookie is this node's too.
+        let none = self.is_generated.then(Cookie::none);
+        self.accepted.load().iter().chain(&none).map(digest).collect()
     }
 
     /// Returns all accepted cookies: at least one.
-    pub(super) fn accepted(&self) -> Arc<Vec<Cookie>> {
-        self.0.load_full()
+    pub(crate) fn accepted(&self) -> Arc<Vec<Cookie>> {
+        self.accepted.load_full()
     }
 }
 
@@ -87,7 +100,7 @@ impl From<Cookie> for Cookies {
 
 impl fmt::Debug for Cookies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Cookies({})", self.0.load().len())
+        write!(f, "Cookies({})", self.accepted.load().len())
     }
 }
 

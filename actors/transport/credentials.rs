@@ -2,10 +2,8 @@
 
 use tumen_core::cluster::membership::greeting::{Greeting, PeerRejection};
 
-use super::handshake::{
-    Decision, HandshakeError, Introduction, Lane, Opening, Proofs, Role, Verdict, decode_message,
-    random_secret,
-};
+use super::handshake::{Decision, HandshakeError, Introduction, Role, Verdict, decode_message};
+use super::opening::{Encryption, Opened};
 use super::socket::Socket;
 use super::tls::Tls;
 use super::{Cookie, Cookies};
@@ -17,6 +15,8 @@ pub struct Credentials {
     pub cookies: Cookies,
     /// Its certificates, if the cluster uses TLS.
     pub tls: Option<Tls>,
+    /// The connections without certificates that it wants to be encrypted.
+    pub encryption: Encryption,
 }
 
 impl Credentials {
@@ -38,14 +38,12 @@ impl Credentials {
     ) -> Result<Option<Greeting>, HandshakeError> {
         let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
         let stream = super::dialler::connect_any(&addresses).await?;
-        let mut socket = Socket::dial(stream, self.tls.as_ref()).await?;
+        let socket = Socket::dial_unknown(stream, self.tls.as_ref()).await?;
+        let opened = Opened::dial(socket, ours.protocol, self.encryption).await?;
+        let proofs =
+            if opened.lacks(&self.cookies) { opened.proofs(&Cookie::none()) } else { opened.proofs(cookie) }?;
 
-        let nonce = random_secret();
-        Opening { protocol: ours.protocol, lane: Lane::Control, pass: 0, secret: nonce }
-            .write(&mut socket)
-            .await?;
-        let opening = Opening::read(&mut socket).await?;
-        let proofs = Proofs::new(cookie, &nonce, &opening.secret);
+        let mut socket = opened.socket;
         proofs
             .send(&mut socket, Role::Dialler, &Introduction { number: 0, greeting: Box::new(ours.clone()) })
             .await?;

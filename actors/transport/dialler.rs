@@ -16,11 +16,11 @@ use tumen_core::cluster::transport::reachability;
 use tumen_core::ids::NodeName;
 
 use super::handshake::{
-    Decision, HandshakeError, Introduction, Lane, Opening, Proofs, Role, Verdict, control_cookie,
-    decode_message, random_secret,
+    Decision, HandshakeError, Introduction, Role, Verdict, control_cookie, decode_message,
 };
 use super::link::Agreement;
 use super::network::{Holder, Network};
+use super::opening::Opened;
 use super::socket::Socket;
 use super::{Cookie, Event, Probe, link_task};
 use crate::task;
@@ -225,20 +225,13 @@ async fn handshake(
 ) -> Result<NodeName, HandshakeError> {
     // The session's further connections go to the same process, and wait for no lookup.
     let dialled = Some(stream.peer_addr()?.to_string());
-    let mut socket = Socket::dial(stream, network.settings.tls.as_ref()).await?;
+    let socket = Socket::dial_unknown(stream, network.settings.tls.as_ref()).await?;
 
     let greeting = Box::new((network.greet)());
-    let nonce = random_secret();
-    let opening = Opening { protocol: greeting.protocol, lane: Lane::Control, pass: 0, secret: nonce };
-    opening.write(&mut socket).await?;
-    let theirs = Opening::read(&mut socket).await?;
-    if theirs.protocol != greeting.protocol {
-        // Each side has read the other's version, and cannot read anything further.
-        let rejection = PeerRejection::Protocol { ours: theirs.protocol, theirs: greeting.protocol };
-        return Err(HandshakeError::Rejected { rejection, by_us: false });
-    }
-
-    let proofs = Proofs::new(cookie, &nonce, &theirs.secret);
+    let opened = Opened::dial(socket, greeting.protocol, network.settings.encryption).await?;
+    let mut socket = opened.socket.clone();
+    let cookie = if opened.lacks(&network.cookies) { &Cookie::none() } else { cookie };
+    let proofs = opened.proofs(cookie)?;
     let number = network.new_connection_id();
     proofs.send(&mut socket, Role::Dialler, &Introduction { number, greeting: greeting.clone() }).await?;
 
@@ -254,8 +247,8 @@ async fn handshake(
         Verdict::Welcome { greeting, current } => (greeting, current),
     };
 
-    socket.check_peer(&peer.info.id.node)?;
-    let judged = match greeting.check_peer(&peer) {
+    opened.check_connection(&peer)?;
+    let judged = match opened.check_peer(&greeting, &peer, &network.cookies) {
         Ok(()) => network.check_name(&peer.info.id).await,
         rejected => rejected,
     };
@@ -284,7 +277,8 @@ async fn handshake(
     let key = proofs.session_key();
     let control_cookie = control_cookie(cookie);
     let closing = socket.clone();
-    let agreement = Agreement { socket, greeting: peer, connection, key, control_cookie, dialled };
+    let is_bound = opened.is_bound();
+    let agreement = Agreement { socket, greeting: peer, connection, key, is_bound, control_cookie, dialled };
     if !link_task::start(network, agreement, None) {
         closing.shut();
     }

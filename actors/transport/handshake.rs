@@ -3,20 +3,19 @@
 //!
 //! ```text
 //!  dialler                                        acceptor
-//!     │ ── Opening { protocol, lane, nonce } ────────▶ │
-//!     │ ◀─ Opening { protocol, lane, nonce } ───────── │
+//!     │ ◀─ openings with nonces, and TLS ────────────▶ │ see `opening`
 //!     │ ── Introduction { number, greeting } + proof ▶ │ judges
 //!     │ ◀─ Verdict { greeting, current | refusal } + proof
 //!     │ judges                                         │
 //!     │ ── Decision { peers | already | refusal } + proof ▶
 //! ```
 //!
-//! A proof is an HMAC-SHA256, keyed with the cookie, over both nonces, the sender's role and the message. So the cookie
-//! never crosses the wire, and no message can be replayed. Only proven messages are decoded, with one exception: a
-//! rejection.
+//! A proof is an HMAC-SHA256, keyed with the cookie, over both nonces, the connection's protection, the sender's role and
+//! the message. So the cookie never crosses the wire, and no message can be replayed or relayed. Only proven messages are
+//! decoded, with one exception: a rejection.
 //!
 //! A pass opens each later connection of the same session. The accepting side sends it over the control lane, and it is
-//! valid once. It consists of a number and a proof, which is keyed with the session's own key.
+//! valid once. It consists of a number and a token. Each side proves the token, keyed with the session's own key.
 
 use std::io;
 
@@ -29,14 +28,12 @@ use tokio::io::AsyncReadExt;
 use tumen_core::cluster::membership::greeting::{Greeting, PeerRejection};
 use tumen_core::cluster::transport::Connection;
 
+use super::link::Agreement;
 use super::socket::Socket;
 use super::{Cookie, tls};
 use crate::codec;
 
-const MAGIC: [u8; 6] = *b"tumen\n";
-/// Magic, protocol, lane, an unused byte, the pass's number, and a nonce or a proof.
-const OPENING_LEN: usize = 50;
-/// Byte that the accepting side sends when it has accepted a further connection of a session.
+/// Byte that 0.1.14 sends instead of a proof when it has accepted a further connection of a session.
 const WELCOME: u8 = 1;
 /// The longest message of the handshake, in bytes.
 const MESSAGE_LEN_MAX: usize = 64 << 10;
@@ -52,17 +49,6 @@ pub(super) enum Lane {
     Data = 2,
     Bulk = 3,
     Bypass = 4,
-}
-
-/// The first bytes from each side.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Opening {
-    pub(super) protocol: u16,
-    pub(super) lane: Lane,
-    /// The pass's number; zero on the control lane.
-    pub(super) pass: u64,
-    /// A nonce on the control lane, else the pass's proof.
-    pub(super) secret: Secret,
 }
 
 /// The dialler's introduction.
@@ -119,54 +105,8 @@ impl From<io::Error> for HandshakeError {
     }
 }
 
-impl HandshakeError {
-    fn hostile(reason: &str) -> Self {
-        Self::Hostile(reason.to_owned())
-    }
-}
-
-impl Opening {
-    pub(super) async fn write(&self, socket: &mut Socket) -> io::Result<()> {
-        let mut bytes = [0; OPENING_LEN];
-        bytes[..6].copy_from_slice(&MAGIC);
-        bytes[6..8].copy_from_slice(&self.protocol.to_le_bytes());
-        bytes[8] = self.lane as u8;
-        bytes[10..18].copy_from_slice(&self.pass.to_le_bytes());
-        bytes[18..].copy_from_slice(&self.secret);
-        socket.send(&bytes).await
-    }
-
-    pub(super) async fn read(socket: &mut Socket) -> Result<Self, HandshakeError> {
-        let mut bytes = [0; OPENING_LEN];
-        // The first bytes show whether the caller is a tumen node. Other callers need not send a whole opening.
-        socket.read_exact(&mut bytes[..6]).await?;
-        if bytes[..6] == tls::TLS_REQUIRED[..6] || bytes[..2] == [tls::TLS_HANDSHAKE, 3] {
-            let reason = "it uses TLS and this node does not, check --tls-cert-file and --tls-mode on both";
-            return Err(HandshakeError::Tls(reason.to_owned()));
-        }
-        if bytes[..6] != MAGIC {
-            return Err(HandshakeError::hostile("not a connection of tumen"));
-        }
-
-        socket.read_exact(&mut bytes[6..]).await?;
-        let lane = match bytes[8] {
-            1 => Lane::Control,
-            2 => Lane::Data,
-            3 => Lane::Bulk,
-            4 => Lane::Bypass,
-            other => return Err(HandshakeError::Hostile(format!("unknown lane {other}"))),
-        };
-        let mut pass = [0; 8];
-        pass.copy_from_slice(&bytes[10..18]);
-        let mut secret = [0; 32];
-        secret.copy_from_slice(&bytes[18..]);
-        let protocol = u16::from_le_bytes([bytes[6], bytes[7]]);
-        Ok(Self { protocol, lane, pass: u64::from_le_bytes(pass), secret })
-    }
-}
-
 /// Role of the sender. It is part of the proof, so a message of one side is never valid as one of the other.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Dialler,
     Acceptor,
@@ -200,11 +140,12 @@ pub(super) struct Proofs {
 }
 
 impl Proofs {
-    pub(super) fn new(cookie: &Cookie, dialler: &Secret, acceptor: &Secret) -> Self {
+    pub(super) fn new(cookie: &Cookie, dialler: &Secret, acceptor: &Secret, binding: &[u8]) -> Self {
         let mut mac = keyed(cookie.as_bytes());
         mac.update(b"tumen preface");
         mac.update(dialler);
         mac.update(acceptor);
+        mac.update(binding);
         Self { mac }
     }
 
@@ -263,14 +204,50 @@ pub(super) fn decode_message<T: serde::de::DeserializeOwned>(body: &[u8]) -> Res
     codec::decode(body, MESSAGE_LEN_MAX).map_err(|error| HandshakeError::Hostile(error.to_string()))
 }
 
-/// Returns the proof for a connection that is opened with this pass.
-pub(super) fn pass_proof(session_key: &Secret, lane: Lane, pass: u64, token: &Secret) -> Secret {
-    let mut mac = keyed(session_key);
-    mac.update(b"tumen pass");
-    mac.update(&[lane as u8]);
-    mac.update(&pass.to_le_bytes());
-    mac.update(token);
-    mac.finalize().into_bytes().into()
+/// The two proofs for one connection that is opened with a pass.
+pub(super) struct PassProofs {
+    pub(super) dialler: Secret,
+    welcome: Vec<u8>,
+}
+
+impl PassProofs {
+    pub(super) fn new(
+        session: &Agreement,
+        socket: &Socket,
+        lane: Lane,
+        pass: u64,
+        token: &Secret,
+    ) -> io::Result<Self> {
+        let mut mac = keyed(&session.key);
+        mac.update(b"tumen pass");
+        mac.update(&[lane as u8]);
+        mac.update(&pass.to_le_bytes());
+        mac.update(token);
+        if !session.is_bound {
+            return Ok(Self { dialler: mac.finalize().into_bytes().into(), welcome: vec![WELCOME] });
+        }
+
+        if let Some(key) = socket.exported_key()? {
+            mac.update(&key);
+        }
+        let of = |role: &[u8]| mac.clone().chain_update(role).finalize().into_bytes();
+        Ok(Self { dialler: of(b"dialler ").into(), welcome: of(b"acceptor").to_vec() })
+    }
+
+    /// Accepts the connection.
+    pub(super) async fn write_welcome(&self, socket: &mut Socket) -> io::Result<()> {
+        socket.send(&self.welcome).await
+    }
+
+    /// Waits until the other side has accepted the connection.
+    pub(super) async fn read_welcome(&self, socket: &mut Socket) -> Result<(), HandshakeError> {
+        let mut received = vec![0; self.welcome.len()];
+        socket.read_exact(&mut received).await?;
+        if bool::from(received.ct_eq(&self.welcome)) {
+            return Ok(());
+        }
+        Err(HandshakeError::Hostile("a welcome without a valid proof".to_owned()))
+    }
 }
 
 /// Compares two proofs in constant time.
@@ -296,19 +273,6 @@ pub(super) fn random_secret() -> Secret {
 
 fn keyed(key: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("an HMAC takes a key of any length")
-}
-
-/// Accepts a further connection of a session.
-pub(super) async fn write_welcome(socket: &mut Socket) -> io::Result<()> {
-    socket.send(&[WELCOME]).await
-}
-
-/// Waits until the other side has accepted a further connection.
-pub(super) async fn read_welcome(socket: &mut Socket) -> Result<(), HandshakeError> {
-    match socket.read_u8().await? {
-        WELCOME => Ok(()),
-        other => Err(HandshakeError::Hostile(format!("unexpected byte {other} instead of a welcome"))),
-    }
 }
 
 #[cfg(test)]

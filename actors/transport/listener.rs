@@ -13,13 +13,14 @@ use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::transport::Connection;
 
 use super::handshake::{
-    AuthenticatedMessage, Decision, HandshakeError, Introduction, Lane, Opening, Proofs, Role, Verdict,
-    control_cookie, decode_message, random_secret,
+    AuthenticatedMessage, Decision, HandshakeError, Introduction, Lane, Proofs, Role, Verdict,
+    control_cookie, decode_message,
 };
 use super::link::{Agreement, PassNumber};
 use super::network::{Holder, Network};
-use super::socket::Socket;
-use super::{Event, bulk, bypass, handshake, link_task};
+use super::opening::{Offer, Opened, Opening};
+use super::socket::{Protection, Socket};
+use super::{Cookie, Event, bulk, bypass, link_task};
 use crate::log_limit::LogLimit;
 use crate::task;
 
@@ -109,9 +110,10 @@ async fn reject(
     let sending = async {
         let mut socket = Socket::accept(stream, network.settings.tls.as_ref()).await?;
         let protocol = (network.greet)().protocol;
-        let opening = Opening { protocol, lane: Lane::Control, pass: 0, secret: random_secret() };
+        let opening = Opening::of_control_lane(protocol, Offer::None);
         opening.write(&mut socket).await?;
-        let proofs = Proofs::new(&network.cookies.accepted()[0], &[0; 32], &opening.secret);
+        // A rejection needs no valid proof.
+        let proofs = Proofs::new(&Cookie::none(), &[0; 32], &opening.secret, &[]);
         proofs.send(&mut socket, Role::Acceptor, &Verdict::Rejected(rejection)).await?;
         socket.linger().await;
         Ok::<(), HandshakeError>(())
@@ -128,11 +130,19 @@ async fn accept_connection(
     permit: OwnedSemaphorePermit,
 ) -> Result<(), HandshakeError> {
     let mut socket = Socket::accept(stream, network.settings.tls.as_ref()).await?;
-    let opening = Opening::read(&mut socket).await?;
+    let mut opening = Opening::read(&mut socket).await?;
+    if opening.lane != Lane::Control
+        && opening.offer == Offer::Encrypt
+        && socket.protection() == Protection::Plain
+    {
+        socket = socket.encrypt(Role::Acceptor).await?;
+        opening = Opening::read(&mut socket).await?;
+    }
+
     match opening.lane {
-        Lane::Control => accept_peer(network, socket, &opening).await,
+        Lane::Control => accept_peer(network, socket, opening).await,
         Lane::Data | Lane::Bulk | Lane::Bypass => {
-            let Some(link) = network.take_pass(&opening) else {
+            let Some((link, proofs)) = network.take_pass(&opening, &socket) else {
                 return Err(HandshakeError::Hostile("a data connection without a valid pass".to_owned()));
             };
             socket.check_peer(&link.session.peer.node)?;
@@ -142,14 +152,14 @@ async fn accept_connection(
 
             if opening.lane == Lane::Data {
                 network.attach(&link, socket.clone());
-                handshake::write_welcome(&mut socket).await?;
+                proofs.write_welcome(&mut socket).await?;
             } else if opening.lane == Lane::Bypass {
-                handshake::write_welcome(&mut socket).await?;
+                proofs.write_welcome(&mut socket).await?;
                 let runtime = &network.control().threads.runtime;
                 socket.move_to(runtime);
                 task::spawn_on(runtime, bypass::receive(Arc::clone(network), link, socket));
             } else {
-                handshake::write_welcome(&mut socket).await?;
+                proofs.write_welcome(&mut socket).await?;
                 task::spawn(bulk::receive(Arc::clone(network), link, socket));
             }
             Ok(())
@@ -157,33 +167,29 @@ async fn accept_connection(
     }
 }
 
-async fn accept_peer(
-    network: &Arc<Network>,
-    mut socket: Socket,
-    theirs: &Opening,
-) -> Result<(), HandshakeError> {
+async fn accept_peer(network: &Arc<Network>, socket: Socket, theirs: Opening) -> Result<(), HandshakeError> {
     let greeting = Box::new((network.greet)());
-    let nonce = random_secret();
-    let opening = Opening { protocol: greeting.protocol, lane: Lane::Control, pass: 0, secret: nonce };
-    opening.write(&mut socket).await?;
-    if theirs.protocol != greeting.protocol {
-        let rejection = PeerRejection::Protocol { ours: greeting.protocol, theirs: theirs.protocol };
-        socket.linger().await;
-        return Err(HandshakeError::Rejected { rejection, by_us: true });
-    }
+    let opened = Opened::accept(socket, theirs, greeting.protocol, network.settings.encryption).await?;
+    let mut socket = opened.socket.clone();
 
     let statement = AuthenticatedMessage::read(&mut socket).await?;
-    let cookies = network.cookies.accepted();
-    let proofs = |cookie| Proofs::new(cookie, &theirs.secret, &nonce);
-    // During a change of cookies the caller may prove any of them.
-    let Some(cookie) = cookies.iter().find(|cookie| proofs(cookie).verify(Role::Dialler, &statement)) else {
-        return send_rejection(&proofs(&cookies[0]), socket, PeerRejection::Cookie).await;
+    let cookies = if opened.lacks(&network.cookies) {
+        Arc::new(vec![Cookie::none()])
+    } else {
+        network.cookies.accepted()
     };
-    let proofs = proofs(cookie);
+    // During a change of cookies the caller may prove any of them.
+    let is_proven =
+        |cookie: &&Cookie| opened.proofs(cookie).is_ok_and(|it| it.verify(Role::Dialler, &statement));
+    let Some(cookie) = cookies.iter().find(is_proven) else {
+        // A proof with the real cookie would give a stranger material for guessing it.
+        return send_rejection(&opened.proofs(&Cookie::none())?, socket, PeerRejection::Cookie).await;
+    };
+    let proofs = opened.proofs(cookie)?;
 
     let Introduction { number, greeting: peer } = decode_message(&statement.body)?;
-    socket.check_peer(&peer.info.id.node)?;
-    let judged = match greeting.check_peer(&peer) {
+    opened.check_connection(&peer)?;
+    let judged = match opened.check_peer(&greeting, &peer, &network.cookies) {
         Ok(()) if network.stopping.is_cancelled() => Err(PeerRejection::Stopping),
         Ok(()) => network.check_name(&peer.info.id).await,
         rejected => rejected,
@@ -212,8 +218,16 @@ async fn accept_peer(
             let key = proofs.session_key();
             let closing = socket.clone();
             let control_cookie = control_cookie(cookie);
-            let agreement =
-                Agreement { socket, greeting: peer, connection, key, control_cookie, dialled: None };
+            let is_bound = opened.is_bound();
+            let agreement = Agreement {
+                socket,
+                greeting: peer,
+                connection,
+                key,
+                is_bound,
+                control_cookie,
+                dialled: None,
+            };
             if !link_task::start(network, agreement, current.as_ref()) {
                 closing.shut();
             }

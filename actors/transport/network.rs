@@ -23,11 +23,10 @@ use tumen_core::{MonotonicTime, SortedMap};
 
 use super::control_lane::ControlLane;
 use super::data_lane::{DataLane, Servers};
-use super::handshake::{
-    HandshakeError, Lane, Opening, Secret, is_equal, pass_proof, random_secret, read_welcome,
-};
+use super::handshake::{HandshakeError, Lane, PassProofs, Role, Secret, is_equal, random_secret};
 use super::link::{Agreement, Link, PassNumber};
-use super::socket::Socket;
+use super::opening::{Offer, Opening};
+use super::socket::{Protection, Socket};
 use super::{
     Channel, Cookies, DownReason, Event, GreetingFactory, Handler, Handlers, SendError, Serve, ServeBulk,
     Service, Session, Settings, SettingsError, Transport, progress,
@@ -386,14 +385,15 @@ impl Network {
     }
 
     /// Returns the session that a pass was issued for. A pass is valid once.
-    pub(super) fn take_pass(&self, opening: &Opening) -> Option<Arc<Link>> {
+    pub(super) fn take_pass(&self, opening: &Opening, socket: &Socket) -> Option<(Arc<Link>, PassProofs)> {
         let issued = self.passes().issued.remove(&opening.pass)?;
-        let proof = pass_proof(&issued.link.agreement.key, issued.lane, opening.pass, &issued.token);
-        let is_valid = issued.lane == opening.lane && is_equal(&proof, &opening.secret);
-        (is_valid && !issued.link.closing.is_cancelled()).then_some(issued.link)
+        let proofs =
+            PassProofs::new(&issued.link.agreement, socket, issued.lane, opening.pass, &issued.token).ok()?;
+        let is_valid = issued.lane == opening.lane && is_equal(&proofs.dialler, &opening.secret);
+        (is_valid && !issued.link.closing.is_cancelled()).then_some((issued.link, proofs))
     }
 
-    /// Opens a further connection of a session, with a pass from the peer.
+    /// Opens a further connection of a session, with a pass from the peer. It has the protection of the first.
     pub(super) async fn dial_lane(
         &self,
         link: &Link,
@@ -402,15 +402,26 @@ impl Network {
         pass: u64,
         token: &Secret,
     ) -> Result<Socket, HandshakeError> {
-        let Agreement { greeting, key, .. } = &link.agreement;
+        let session = &link.agreement;
+        let protection = session.socket.protection();
+        let protocol = session.greeting.protocol;
         let dial = async {
             let stream = super::dialler::connect_any(addresses).await?;
-            let mut socket = Socket::dial(stream, self.settings.tls.as_ref()).await?;
+            let tls = self.settings.tls.as_ref().filter(|_| protection == Protection::Certificates);
+            let mut socket = Socket::dial(stream, tls).await?;
             socket.check_peer(&link.session.peer.node)?;
-            let secret = pass_proof(key, lane, pass, token);
-            let protocol = greeting.protocol;
-            Opening { protocol, lane, pass, secret }.write(&mut socket).await?;
-            read_welcome(&mut socket).await?;
+            if protection == Protection::Anonymous {
+                Opening { protocol, lane, offer: Offer::Encrypt, pass: 0, secret: [0; 32] }
+                    .write(&mut socket)
+                    .await?;
+                socket = socket.encrypt(Role::Dialler).await?;
+            }
+
+            let proofs = PassProofs::new(session, &socket, lane, pass, token)?;
+            Opening { protocol, lane, offer: Offer::AsItIs, pass, secret: proofs.dialler }
+                .write(&mut socket)
+                .await?;
+            proofs.read_welcome(&mut socket).await?;
             link.add_socket(&socket, lane, PassNumber::Theirs(pass));
             Ok(socket)
         };

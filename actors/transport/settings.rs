@@ -5,6 +5,7 @@ use std::time::Duration;
 use tumen_core::cluster::transport::{Backoff, SILENT_AFTER};
 
 use super::channels::{CHUNK_LEN_MAX, CONTROL_LEN_MAX, DATA_LEN_MAX};
+use super::opening::Encryption;
 use super::tls::Tls;
 
 /// The transport's settings.
@@ -40,7 +41,9 @@ pub struct Settings {
     pub bulk_window: usize,
     /// The most bulk transfers at a time from one peer. Default 8.
     pub bulks_max: usize,
-    /// The node's certificates. Default: none, so nothing is encrypted.
+    /// The connections without certificates that are encrypted. Default: all except those over loopback.
+    pub encryption: Encryption,
+    /// The node's certificates. Default: none.
     pub tls: Option<Tls>,
 }
 
@@ -59,6 +62,7 @@ impl Default for Settings {
             data_window: 32 << 20,
             bulk_window: 1 << 20,
             bulks_max: 8,
+            encryption: Encryption::Auto,
             tls: None,
         }
     }

@@ -10,13 +10,15 @@ use std::task::{Context, Poll, ready};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
+use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tumen_core::ids::NodeName;
 
-use super::tls::{self, TLS_HANDSHAKE, TLS_REQUIRED, Tls, TlsMode};
+use super::handshake::{Role, Secret};
+use super::tls::{self, TLS_HANDSHAKE, TLS_REQUIRED, Tls, TlsMode, anonymous};
 
 /// Size of a read below TLS, in bytes. rustls alone would make a system call for every 4 KiB.
 const TLS_READ_LEN: usize = 32 << 10;
@@ -24,11 +26,22 @@ const TLS_READ_LEN: usize = 32 << 10;
 /// TLS above a plain clone of the same socket.
 type Encrypted = TlsStream<BufReader<Socket>>;
 
+/// How a connection is protected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protection {
+    Plain,
+    /// TLS with a throw-away key.
+    Anonymous,
+    /// TLS with the certificates of both nodes.
+    Certificates,
+}
+
 /// A TCP connection, with or without TLS. Clones are the same connection. Written bytes may wait for a flush.
 #[derive(Clone, Debug)]
 pub(super) struct Socket {
     tcp: Arc<ArcSwap<TcpStream>>,
     tls: Option<Arc<Mutex<Encrypted>>>,
+    protection: Protection,
     counts: Arc<ByteCounts>,
 }
 
@@ -43,23 +56,55 @@ impl Socket {
     pub(super) fn new(tcp: TcpStream) -> io::Result<Self> {
         // Messages are batched before each write, so Nagle's algorithm would only add delay.
         tcp.set_nodelay(true)?;
-        Ok(Self { tcp: Arc::new(ArcSwap::from_pointee(tcp)), tls: None, counts: Arc::default() })
+        Ok(Self {
+            tcp: Arc::new(ArcSwap::from_pointee(tcp)),
+            tls: None,
+            protection: Protection::Plain,
+            counts: Arc::default(),
+        })
     }
 
-    /// Takes a connection that this node has opened.
+    /// Takes a connection that this node has opened, and presents its certificate if `tls` is given.
     pub(super) async fn dial(tcp: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
         let plain = Self::new(tcp)?;
-        let Some(tls) = tls.filter(|tls| tls.mode != TlsMode::Accept) else { return Ok(plain) };
-        let connector = TlsConnector::from(Arc::clone(&tls.credentials().dialler));
-        match Box::pin(connector.connect(plain.tcp.load_full().peer_addr()?.ip().into(), plain.buffered()))
-            .await
-        {
-            Ok(stream) => Ok(plain.with_tls(stream.into())),
+        let Some(tls) = tls else { return Ok(plain) };
+        match plain.connect_tls(&tls.credentials().dialler).await {
+            Ok(stream) => Ok(plain.with_tls(stream, Protection::Certificates)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error),
             Err(_) => Err(tls::rejection(
-                "it closed the connection during the TLS handshake, it may run without TLS",
+                "it closed the connection during the TLS handshake, it may run without TLS certificates",
             )),
         }
+    }
+
+    /// As [`Self::dial`], for a peer that may have no certificate. If the mode permits that, it connects a second time.
+    pub(super) async fn dial_unknown(tcp: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
+        let address = tcp.peer_addr()?;
+        let is_optional = tls.is_some_and(|tls| tls.mode == TlsMode::Prefer);
+        match Self::dial(tcp, tls).await {
+            Err(error) if is_optional && error.kind() != io::ErrorKind::InvalidData => {
+                Self::new(TcpStream::connect(address).await?)
+            }
+            result => result,
+        }
+    }
+
+    /// Begins TLS with a throw-away key on a plain connection.
+    pub(super) async fn encrypt(self, role: Role) -> io::Result<Self> {
+        let stream = match role {
+            Role::Dialler => self.connect_tls(&anonymous::DIALLER).await?,
+            Role::Acceptor => self.accept_tls(&anonymous::ACCEPTOR).await?,
+        };
+        Ok(self.with_tls(stream, Protection::Anonymous))
+    }
+
+    async fn connect_tls(&self, config: &Arc<ClientConfig>) -> io::Result<Encrypted> {
+        let name = self.addresses()?.1.ip().into();
+        Ok(Box::pin(TlsConnector::from(Arc::clone(config)).connect(name, self.buffered())).await?.into())
+    }
+
+    async fn accept_tls(&self, config: &Arc<ServerConfig>) -> io::Result<Encrypted> {
+        Ok(Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(self.buffered())).await?.into())
     }
 
     /// Takes a connection that another node has opened.
@@ -71,14 +116,13 @@ impl Socket {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let error = if first == [TLS_HANDSHAKE] {
-            let acceptor = TlsAcceptor::from(Arc::clone(&tls.credentials().acceptor));
-            match Box::pin(acceptor.accept(plain.buffered())).await {
-                Ok(stream) => return Ok(plain.with_tls(stream.into())),
+            match plain.accept_tls(&tls.credentials().acceptor).await {
+                Ok(stream) => return Ok(plain.with_tls(stream, Protection::Certificates)),
                 Err(error) => error,
             }
         } else if tls.mode == TlsMode::Require {
             plain.send(&TLS_REQUIRED).await?;
-            tls::rejection("it connects without TLS, which this node requires")
+            tls::rejection("it connects without TLS certificates, which this node requires")
         } else {
             return Ok(plain);
         };
@@ -99,17 +143,34 @@ impl Socket {
         BufReader::with_capacity(TLS_READ_LEN, self.clone())
     }
 
-    fn with_tls(self, stream: Encrypted) -> Self {
-        Self { tls: Some(Arc::new(Mutex::new(stream))), ..self }
+    fn with_tls(self, stream: Encrypted, protection: Protection) -> Self {
+        Self { tls: Some(Arc::new(Mutex::new(stream))), protection, ..self }
+    }
+
+    pub(super) const fn protection(&self) -> Protection {
+        self.protection
+    }
+
+    /// Returns key material that only the two ends of this TLS connection share (RFC 9266).
+    pub(super) fn exported_key(&self) -> io::Result<Option<Secret>> {
+        const LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+        let Some(stream) = self.encrypted() else { return Ok(None) };
+        let key = match &*stream {
+            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material([0; 32], LABEL, None),
+            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material([0; 32], LABEL, None),
+        };
+        key.map(Some).map_err(io::Error::other)
     }
 
     fn encrypted(&self) -> Option<Pin<MutexGuard<'_, Encrypted>>> {
         Some(Pin::new(self.tls.as_ref()?.lock()))
     }
 
-    /// Checks that the peer's certificate names this node, if the connection uses TLS.
+    /// Checks that the peer's certificate names this node, if the connection uses certificates.
     pub(super) fn check_peer(&self, node: &NodeName) -> io::Result<()> {
-        let Some(stream) = self.encrypted() else { return Ok(()) };
+        let Some(stream) = self.encrypted().filter(|_| self.protection == Protection::Certificates) else {
+            return Ok(());
+        };
         let leaf = TlsStream::get_ref(&stream).1.peer_certificates().and_then(<[_]>::first);
         let checked = leaf.map_or(Err(tls::NameError::Missing), |leaf| tls::check_name(leaf, node));
         checked.map_err(|err| tls::rejection(format!("its certificate {err}")))

@@ -7,6 +7,7 @@
 //! A certificate names its node by the URI `urn:tumen:node:NAME`. Host names play no part between nodes, because a node's
 //! address may change and a seed's name is unknown before the handshake.
 
+pub mod anonymous;
 mod error;
 mod expiry;
 
@@ -41,15 +42,13 @@ pub(super) const TLS_REQUIRED: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 116];
 /// Maximum length of a PEM file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 20;
 
-/// How a node that has a certificate uses TLS. To enable TLS in a running cluster, go through all three modes
-/// in order, with one rolling restart for each.
+/// Whether a node that has a certificate requires one from its peers. To introduce certificates in a running cluster, do
+/// one rolling restart with each mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMode {
-    /// The node connects without TLS, and accepts connections with or without TLS.
-    Accept,
-    /// The node connects with TLS, and accepts connections with or without TLS.
+    /// The node also connects to peers without a certificate.
     Prefer,
-    /// The node connects with TLS, and accepts only TLS connections.
+    /// Each peer needs a certificate.
     Require,
 }
 
@@ -171,7 +170,7 @@ impl Credentials {
 /// A node's present credentials. Clones share them.
 #[derive(Clone)]
 pub struct Tls {
-    /// Connections that use TLS.
+    /// Whether peers need a certificate.
     pub mode: TlsMode,
     credentials: Arc<ArcSwap<Credentials>>,
 }

@@ -1,17 +1,14 @@
 //! `bench tls`: the loads of `bench calls` and `bench write`, in turns with and without TLS.
 
-use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
-use tumen_core::NodeName;
 
 use super::load::LoadResult;
 use super::measuring::{median, print_step, ratio};
 use super::processes::{BenchProcess, ProcessPair};
 use super::protocol::Contestant;
 use super::write::{Cluster, ReplicationSettings, compare};
-use crate::command::IssueCertificate;
 
 /// Turns of each contestant in a round, and their duration. They are short, because a shared machine changes its speed
 /// within a second by more than TLS costs.
@@ -38,24 +35,9 @@ struct Row {
 /// Runs the benchmark for `rounds` rounds, with `threads` worker threads in the processes of the calls.
 ///
 /// # Errors
-/// The certificates cannot be written, or a child process fails.
-pub(crate) fn measure(rounds: usize, threads: usize, issue: IssueCertificate) -> Result<Figures, Error> {
-    let dir = std::env::temp_dir().join(format!("tumen-certs-{:x}", rand::random::<u64>()));
-    let figures = measure_in(&dir, rounds, threads, issue);
-    // The system cleans its directory for temporary files if this fails.
-    drop(std::fs::remove_dir_all(dir));
-    figures
-}
-
-fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate) -> Result<Figures, Error> {
-    let nodes = ["caller", "echo", "client", "node-1", "node-2", "node-3"].map(NodeName::new);
-    let files = issue(dir, &nodes.into_iter().collect::<Result<Vec<_>, _>>()?)?;
-    let variables = [
-        ("TUMEN_TLS_CA_FILE", files.ca.into()),
-        ("TUMEN_TLS_CERT_FILE", files.cert.into()),
-        ("TUMEN_TLS_KEY_FILE", files.key.into()),
-        ("TUMEN_HTTP_TLS", "optional".into()),
-    ];
+/// A child process fails.
+pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, Error> {
+    let variables = [("TUMEN_ENCRYPTION", "always".into())];
 
     let mut figures = Figures::default();
     let mut add = |load, tls: &mut BenchProcess, plain: &mut BenchProcess| {
@@ -78,13 +60,15 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate
     let pair = |variables| ProcessPair::start_with(Contestant::Tumen, threads, variables);
     add("calls", &mut pair(&variables)?.caller, &mut pair(&[])?.caller)?;
 
-    let cluster = |variables| {
-        Cluster::start(ReplicationSettings { mode: "sync".into(), copies: 3, disks: false }, variables)
-    };
-    let mut tls = cluster(&variables)?;
-    let mut plain = cluster(&[])?;
-    add("sync writes", &mut tls.client, &mut plain.client)?;
-    [tls, plain].into_iter().for_each(Cluster::forget);
+    for (load, mode, disks) in [("sync writes", "sync", false), ("durable writes", "strong", true)] {
+        let cluster = |variables| {
+            Cluster::start(ReplicationSettings { mode: mode.into(), copies: 3, disks }, variables)
+        };
+        let mut tls = cluster(&variables)?;
+        let mut plain = cluster(&[])?;
+        add(load, &mut tls.client, &mut plain.client)?;
+        [tls, plain].into_iter().for_each(Cluster::forget);
+    }
     Ok(figures)
 }
 

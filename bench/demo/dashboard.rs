@@ -83,7 +83,8 @@ fn respond(playground: &SharedPlayground, method: &Method, uri: &Uri) -> Respons
 }
 
 fn forward(node: &str, uri: &Uri) -> Option<Response> {
-    let request = ureq::get(format!("http://{node}{}", uri.path_and_query()?)).config();
+    let request = ureq::get(format!("http://{node}{}", uri.path_and_query()?));
+    let request = request.header("authorization", super::http_client::authorization()?).config();
     let request = request.proxy(None).http_status_as_error(false).timeout_per_read(Some(SILENCE_MAX));
     let (head, body) = request.build().call().ok()?.into_parts();
     let chunks = futures_util::stream::unfold(body.into_reader(), |mut reader| async {

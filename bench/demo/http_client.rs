@@ -1,11 +1,16 @@
 //! HTTP client for the nodes: reads JSON about the cluster, reads and writes keys of the built-in `kv`, and transfers money.
 
 use std::io;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tumen::__cli::shapes::ErrorBody;
-use ureq::Agent;
+use tumen::config::GeneratedSecret;
+use ureq::http::header::AUTHORIZATION;
+use ureq::http::{HeaderValue, Request, Response};
+use ureq::middleware::MiddlewareNext;
+use ureq::{Agent, SendBody};
 
 use super::bank::TOO_LITTLE;
 use super::cluster_error::ClusterError;
@@ -55,6 +60,7 @@ impl HttpClient {
             .timeout_send_body(Some(timeout))
             .timeout_recv_response(Some(timeout))
             .timeout_recv_body(Some(timeout))
+            .middleware(with_token)
             .build();
         Self { agent: Agent::new_with_config(config) }
     }
@@ -106,8 +112,7 @@ impl HttpClient {
     ) -> Result<String, ClusterError> {
         let url = format!("http://{node}{path}");
         let failed = |reason| ClusterError::Request { url: url.clone(), why: reason };
-        let request =
-            ureq::http::Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
+        let request = Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
         let mut response = request.and_then(|request| self.agent.run(request)).map_err(failed)?;
         let status = response.status();
         let body = response.body_mut().read_to_string().map_err(failed)?;
@@ -159,7 +164,7 @@ impl HttpClient {
 
 /// Reads the whole response, so that the connection can be reused.
 fn read_outcome(
-    mut response: ureq::http::Response<ureq::Body>,
+    mut response: Response<ureq::Body>,
     is_expected: impl Fn(&tumen::__cli::shapes::Error) -> bool,
 ) -> RequestOutcome {
     let status = response.status();
@@ -176,6 +181,24 @@ fn read_outcome(
         Ok(parsed) => RequestOutcome::Failed(parsed.error.to_string()),
         Err(_) => RequestOutcome::Failed(format!("{status} without an error message")),
     }
+}
+
+/// Returns the header value with the token that the nodes have generated, once the first of them has started.
+pub(crate) fn authorization() -> Option<HeaderValue> {
+    static FOUND: OnceLock<HeaderValue> = OnceLock::new();
+    if let Some(found) = FOUND.get() {
+        return Some(found.clone());
+    }
+    let value = format!("Bearer {}", GeneratedSecret::Token.read()?.expose()).parse().ok()?;
+    Some(FOUND.get_or_init(|| value).clone())
+}
+
+fn with_token(
+    mut request: Request<SendBody<'_>>,
+    next: MiddlewareNext<'_>,
+) -> Result<Response<ureq::Body>, ureq::Error> {
+    request.headers_mut().extend(authorization().map(|value| (AUTHORIZATION, value)));
+    next.handle(request)
 }
 
 fn error_outcome(error: &ureq::Error) -> RequestOutcome {

@@ -45,15 +45,15 @@ pub(crate) fn init(dir: &Path, days: u32) -> Result<TlsFiles, AuthorityError> {
     Ok(files)
 }
 
-/// Issues one certificate for these nodes, in files that are named after the first. `hosts` are for HTTPS clients.
+/// Issues a certificate for this node, in files that are named after it. `hosts` are for HTTPS clients.
 pub(crate) fn issue(
     dir: &Path,
-    nodes: &[NodeName],
+    node: &NodeName,
     hosts: &[String],
     days: u32,
     replaces: bool,
 ) -> Result<(TlsFiles, Expiry), AuthorityError> {
-    let name = nodes[0].as_str();
+    let name = node.as_str();
     let path = dir.join("ca.key");
     let authority_key =
         text::read_file(&path).map_err(|reason| AuthorityError::NoAuthority { path, reason })?;
@@ -70,9 +70,7 @@ pub(crate) fn issue(
 
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut params = valid_for(days, CertificateParams::new([hosts, &local].concat())?);
-    for node in nodes {
-        params.subject_alt_names.push(SanType::URI(node_uri(node).try_into()?));
-    }
+    params.subject_alt_names.push(SanType::URI(node_uri(node).try_into()?));
     params.distinguished_name.push(DnType::CommonName, &name[..name.len().min(64)]);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ServerAuth, ClientAuth];
@@ -85,7 +83,7 @@ pub(crate) fn issue(
     write(&staged.key, &key.serialize_pem())?;
     write(&staged.cert, &certificate.pem())?;
 
-    let checked = match Credentials::read(&staged, &nodes[0]).map(|read| read.expiry) {
+    let checked = match Credentials::read(&staged, node).map(|read| read.expiry) {
         Ok(expiry) if expiry.left().is_none() => Err(AuthorityError::Expired(expiry)),
         read => read.map_err(AuthorityError::Mismatch),
     };

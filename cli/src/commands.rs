@@ -33,18 +33,13 @@ mod runtime;
 mod security;
 mod topics;
 
-use std::error::Error;
-use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use tumen_actors::transport::tls::TlsFiles;
 use tumen_bench::command as bench;
-use tumen_core::NodeName;
 
 pub(crate) use self::backup::archive::Manifest;
 use self::output::print_error;
-use crate::authority;
 
 /// Horde/OTP for Rust: an actor-cluster runtime that keeps a cluster's partitions, singletons and names alive.
 #[derive(Debug, Parser)]
@@ -96,7 +91,7 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
             }
         },
         Command::Demo(args) => run_async(demo::run_demo(args)),
-        Command::Bench(args) => bench::run_bench(&args, allocations, issue_certificate),
+        Command::Bench(args) => bench::run_bench(&args, allocations),
         Command::BenchChild(args) => bench::run_child(args),
         Command::Data(command) => exit_code(command.run().map(|()| ExitCode::SUCCESS)),
         Command::Certs(args) => security::certs::run(args),
@@ -104,12 +99,6 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
         Command::Operator(command) => exit_code(command.run()),
         Command::Completions(args) => exit_code(completions::run(&args, &Cli::command())),
     }
-}
-
-/// Creates an authority in `dir`, and one certificate for all these nodes that is valid for 30 days, so no node warns.
-fn issue_certificate(dir: &Path, nodes: &[NodeName]) -> Result<TlsFiles, Box<dyn Error>> {
-    authority::init(dir, 30)?;
-    Ok(authority::issue(dir, nodes, &[], 30, false)?.0)
 }
 
 fn exit_code(result: Result<ExitCode, client::CliError>) -> ExitCode {

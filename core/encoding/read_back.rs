@@ -12,7 +12,7 @@ use twox_hash::XxHash3_64;
 
 use super::read::parse;
 use super::tree::{Form, Value, mix};
-use super::{Error, decode, decode_reporting_skipped, encode, tag};
+use super::{DecodedValue, Error, decode, decode_reporting_skipped, encode, tag};
 
 /// Length up to which an error names the field that differs. The search takes about 30 times as much memory.
 const SEARCHED_LEN_MAX: usize = 1 << 20;
@@ -47,11 +47,17 @@ pub enum StoreError {
 /// # Errors
 /// The bytes are not a `T`.
 pub fn reread<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-    let read = decode_reporting_skipped::<T>(bytes)?;
-    if read.has_skipped_fields {
-        return Ok(None);
+    decode_reporting_skipped::<T>(bytes)?.written_again()
+}
+
+impl<T: Serialize> DecodedValue<T> {
+    /// The second half of [`reread`].
+    ///
+    /// # Errors
+    /// The value can't be encoded.
+    pub fn written_again(&self) -> Result<Option<Vec<u8>>, Error> {
+        if self.has_skipped_fields { Ok(None) } else { encode(&self.value).map(Some) }
     }
-    encode(&read.value).map(Some)
 }
 
 /// The second half of [`store`], for a value that its caller has encoded.

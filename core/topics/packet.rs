@@ -331,7 +331,7 @@ mod tests {
         put_subscribers(&mut batch, "prices", 3, 2);
         let group = GroupKey::Actors(Name::new("crew").unwrap());
         put_member(&mut batch, &group, 5, Some(&Bytes::new()));
-        let flags = MessageFlags { retained: true, wants_count: true, repeated: false };
+        let flags = MessageFlags { retained: true, wants_count: true, repeated: false, retainer: None };
         batch.extend_from_slice(&encode_message("prices", flags, Position { series: 1, number: 4 }, b"tea"));
         batch.extend_from_slice(&encode_position("prices", true, Position { series: 1, number: 4 }));
         let mut batch = batch.freeze();

@@ -74,6 +74,10 @@ impl LeaseUrl {
 }
 
 impl Location for LeaseUrl {
+    fn shown(&self) -> String {
+        format!("kubernetes://{}", self.name)
+    }
+
     fn server(&self) -> Option<Address> {
         let host = std::env::var("KUBERNETES_SERVICE_HOST").ok()?;
         let port = std::env::var("KUBERNETES_SERVICE_PORT").ok()?;

@@ -69,6 +69,11 @@ const COPY_SUFFIX: &str = "/copy";
 const COPY_LEN_MAX: usize = 8 << 20;
 
 impl Location for DatabaseUrl {
+    fn shown(&self) -> String {
+        let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
+        format!("postgres://{}/{}", servers.join(","), self.config.get_dbname().unwrap_or_default())
+    }
+
     fn server(&self) -> Option<Address> {
         let server = self.servers.first().filter(|server| !server.is_socket())?;
         let host = server.address.map_or_else(|| server.host.clone(), |address| address.to_string());

@@ -23,6 +23,9 @@ pub(crate) trait Location: Send + Sync + std::panic::RefUnwindSafe {
     /// Returns the address of the store's server, if it has one.
     fn server(&self) -> Option<Address>;
 
+    /// Returns a URL with only those parsed parts that are harmless.
+    fn shown(&self) -> String;
+
     /// Checks the files with credentials and creates the client, which connects at its first call. Its time limits follow
     /// from the `window`, of which the node gives each call a quarter.
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError>;
@@ -52,7 +55,7 @@ pub(super) fn starts_with_keyword(text: &str) -> bool {
 #[cfg(feature = "postgres")]
 fn parse_keywords(text: &str) -> Result<ArbiterUrl, UrlError> {
     let url = super::postgres::DatabaseUrl::parse_keywords(text)?;
-    Ok(ArbiterUrl { shown: url.show(), location: Arc::new(url) })
+    Ok(ArbiterUrl { shown: url.shown(), location: Arc::new(url) })
 }
 
 #[cfg(not(feature = "postgres"))]
@@ -71,7 +74,8 @@ fn parse_url(text: &str) -> Result<ArbiterUrl, UrlError> {
     if user.contains(['@', '/']) || (query.contains('@') && !has_sure_query) {
         return Err(UrlError::Ambiguous);
     }
-    Ok(ArbiterUrl { shown: format!("{scheme}://{place}"), location: location? })
+    let location = location?;
+    Ok(ArbiterUrl { shown: location.shown(), location })
 }
 
 fn parse_location(scheme: &str, base: &str, query: &str) -> Result<Arc<dyn Location>, UrlError> {

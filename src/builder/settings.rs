@@ -12,7 +12,7 @@ use tumen_actors::names::children::child::ChildKinds;
 use tumen_actors::names::registry::conflicts::Resolver;
 use tumen_actors::node::{ArbiterSettings, SeedDiscovery, Settings, TransportFactory};
 use tumen_actors::platform;
-use tumen_actors::transport::tls::Tls;
+
 use tumen_actors::transport::{self, Cookies};
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
 use tumen_core::cluster::membership::loopback::Loopback;
@@ -222,10 +222,11 @@ fn groups(config: &Config, bootstraps: bool, replicated: bool) -> Vec<(GroupId, 
     vec![(GroupId::Users, users), (GroupId::Names, names::group_spec(config.mode))]
 }
 
-pub(super) fn connect(cookies: Cookies, tls: Option<Tls>, listener: TcpListener) -> TransportFactory {
+pub(super) fn connect(credentials: transport::Credentials, listener: TcpListener) -> TransportFactory {
+    let transport::Credentials { cookies, tls, encryption } = credentials;
     Box::new(move |greet| {
         Box::pin(async move {
-            let settings = transport::Settings { tls, ..transport::Settings::default() };
+            let settings = transport::Settings { encryption, tls, ..transport::Settings::default() };
             transport::network::open(&listener, greet, cookies, settings).await
         })
     })

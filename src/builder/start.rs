@@ -120,7 +120,7 @@ async fn start_node(
     let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
     let placements = placements(children.placements, &callback_guard)?;
 
-    let secrets = Secrets::new(&config)?;
+    let secrets = Secrets::new(&config, is_simulated)?;
     let replicated = kinds.iter().any(WorkerKind::is_replicated);
     if !is_simulated {
         config.locate_data(Program { has_arbiter: hooks.arbiter.is_some(), replicates: replicated })?;
@@ -164,7 +164,7 @@ async fn start_node(
     let mut settings =
         adapt(settings(&config, addresses, hooks, connect, secrets.cookies(), strategies, hosted_code));
     if !is_simulated {
-        settings.credentials = Some(Credentials { cookies: secrets.cookies(), tls: secrets.tls().cloned() });
+        settings.credentials = Some(credentials(&config, &secrets));
     }
     settings.coordinator.release = application.release;
     settings.removed_kinds = application.removed_kinds;
@@ -263,10 +263,14 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
     let listener_copy = listener.try_clone().map_err(system_error("cannot keep the cluster port open"))?;
     Ok(Ports {
         addresses,
-        connect: connect(secrets.cookies(), secrets.tls().cloned(), listener),
+        connect: connect(credentials(config, secrets), listener),
         listener: Some(listener_copy),
         http,
     })
+}
+
+fn credentials(config: &Config, secrets: &Secrets) -> Credentials {
+    Credentials { cookies: secrets.cookies(), tls: secrets.tls().cloned(), encryption: config.encryption }
 }
 
 /// Checks the names of the user's placements.

@@ -101,10 +101,7 @@ impl Config {
     /// Returns `state_dir`, or else the directory that the XDG Base Directory Specification defines, if the user has a home
     /// directory.
     pub(crate) fn effective_state_dir(&self) -> Option<PathBuf> {
-        self.state_dir.clone().or_else(|| {
-            let in_home = || Some(path_in_variable("HOME")?.join(".local/state"));
-            Some(path_in_variable("XDG_STATE_HOME").or_else(in_home)?.join("tumen"))
-        })
+        self.state_dir.clone().or_else(user_state_dir)
     }
 
     /// Returns the data directory if the node has chosen it by default.
@@ -174,6 +171,12 @@ impl Config {
             record.display()
         )
     }
+}
+
+/// Returns tumen's part of the user's state directory.
+pub(super) fn user_state_dir() -> Option<PathBuf> {
+    let in_home = || Some(path_in_variable("HOME")?.join(".local/state"));
+    Some(path_in_variable("XDG_STATE_HOME").or_else(in_home)?.join("tumen"))
 }
 
 /// Returns the value of an environment variable, if it is an absolute path.

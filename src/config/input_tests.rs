@@ -175,7 +175,7 @@ fn empty_quotes_unset_a_variable_but_no_secret_and_no_path() {
 #[test]
 fn a_secret_keeps_the_spelling_that_other_nodes_may_have() {
     let accepted = |text: &str| -> Vec<String> {
-        variable("cookie", text).unwrap().cookie.unwrap().accepted().map(str::to_owned).collect()
+        variable("http_token", text).unwrap().http_token.unwrap().accepted().map(str::to_owned).collect()
     };
     assert_eq!(accepted("\"abc\""), ["\"abc\"", "abc"]);
     assert_eq!(accepted("abc\r\n"), ["abc"]);

@@ -11,6 +11,7 @@ use tumen_core::cluster::membership::sides::SplitPolicy;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::sorting::SharedSort;
 
+use super::HttpTls;
 use super::layer::find_setting;
 use super::value::SECRET_LEN_GOOD;
 use super::{
@@ -179,7 +180,7 @@ impl Validator {
                 }
                 self.notes.extend(file.notes);
                 *secret = Some(file.secret);
-                self.warn_if_short(name, secret.as_ref());
+                self.check_length(name, secret.as_ref());
             }
             Err(err) => {
                 let subject = self.subject(file_name, None);
@@ -193,11 +194,17 @@ impl Validator {
         if let Some(doubt) = secret.and_then(|secret| secret_file::doubt_about(secret.expose())) {
             self.notes.push(format!("{} {doubt}", self.subject(name, None)));
         }
-        self.warn_if_short(name, secret);
+        self.check_length(name, secret);
     }
 
-    fn warn_if_short(&mut self, what: &'static str, secret: Option<&Secret>) {
-        self.warnings.extend(secret.and_then(|secret| short_secret_warning(what, secret)));
+    fn check_length(&mut self, name: &'static str, secret: Option<&Secret>) {
+        let Some(secret) = secret else { return };
+        if name == "cookie"
+            && let Err(reason) = check_cookie(secret)
+        {
+            self.add_problem(name, format!("the cookie {reason}"));
+        }
+        self.warnings.extend(short_token_warning(name, secret));
     }
 
     /// If only the HTTP port is configured, the cluster port has a fixed distance from it.
@@ -453,15 +460,30 @@ impl Validator {
     /// Rejects half a configuration, with which a node would be less protected than its operator believes.
     fn check_security(&mut self, config: &Config) {
         const FILES: [&str; 3] = ["tls_ca_file", "tls_cert_file", "tls_key_file"];
-        if let Some(given) =
-            FILES.into_iter().chain(["tls_mode", "http_tls"]).find(|name| config.is_given(name))
-        {
+        if let Some(given) = FILES.into_iter().chain(["tls_mode"]).find(|name| config.is_given(name)) {
             for missing in FILES.into_iter().filter(|name| !config.is_given(name)) {
                 self.add_problem(
                     missing,
                     format!("{} requires {}", self.subject(given, None), self.spelling(missing, given)),
                 );
             }
+        }
+
+        let is_exposed =
+            config.http.address().is_some_and(|http| !http.is_loopback()) && config.http_token.is_some();
+        let is_declared =
+            FILES.iter().any(|name| config.is_given(name)) || self.invalid.contains(&"http_tls");
+        if is_exposed && !is_declared && config.http_tls == HttpTls::Required {
+            let source = if config.is_given("http") { "http" } else { "listen" };
+            let certificate = self.spelling("tls_cert_file", source);
+            let http_tls = self.spelling("http_tls", source);
+            self.add_problem(
+                "http",
+                format!(
+                    "the HTTP port is open to other machines, so its tokens would cross the network in plain text; set \
+                     {certificate}, or set {http_tls} to optional if a proxy, a mesh or a private network protects them"
+                ),
+            );
         }
 
         for name in ["http_client_token_file", "http_read_token_file", "http_write_token_file"] {
@@ -476,10 +498,7 @@ impl Validator {
             let subject = self.subject(name, None);
             if subject.to_ascii_lowercase().contains("https://") && config.http_scheme() != "https" {
                 let other = self.spelling("tls_cert_file", name);
-                self.add_problem(
-                    name,
-                    format!("{subject} requires {other}, and the TLS mode prefer or require"),
-                );
+                self.add_problem(name, format!("{subject} requires {other}"));
             }
         }
     }
@@ -560,11 +579,23 @@ pub(super) fn is_file_used(origins: &Origins, name: &str, file_name: &str) -> bo
     source(name) < source(file_name)
 }
 
-/// Returns a warning if a secret is short enough to be guessed.
-pub(super) fn short_secret_warning(what: &'static str, secret: &Secret) -> Option<Warning> {
-    let len = secret.accepted().map(str::len).min().filter(|len| *len < SECRET_LEN_GOOD)?;
-    let what = if what == "cookie" { "cookie" } else { "HTTP token" };
-    Some(Warning::ShortSecret { what, len })
+/// Rejects a short cookie, because anybody who has seen a handshake or the arbiter's record can try guesses offline. The
+/// error continues a sentence about the cookie.
+pub(super) fn check_cookie(cookie: &Secret) -> Result<(), String> {
+    let Some(len) = short_len(cookie) else { return Ok(()) };
+    Err(format!(
+        "has only {len} bytes and can be guessed; use at least {SECRET_LEN_GOOD}, for example from `openssl rand -hex 32`"
+    ))
+}
+
+/// Returns a warning if the setting is a token that is short enough to be guessed.
+pub(super) fn short_token_warning(name: &str, secret: &Secret) -> Option<Warning> {
+    let len = short_len(secret).filter(|_| name != "cookie")?;
+    Some(Warning::ShortSecret { what: "HTTP token", len })
+}
+
+fn short_len(secret: &Secret) -> Option<usize> {
+    secret.accepted().map(str::len).min().filter(|len| *len < SECRET_LEN_GOOD)
 }
 
 fn setting(name: &str) -> &'static Setting {

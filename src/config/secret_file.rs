@@ -94,9 +94,6 @@ pub(super) fn doubt_about(secret: &str) -> Option<&'static str> {
     let secret = cleaned(secret);
     if secret.contains(" #") {
         Some("contains a # after a space, which does not begin a comment; all of it is the secret")
-    } else if ["${", "$(", "{{"].iter().any(|start| secret.starts_with(start)) && secret.ends_with(['}', ')'])
-    {
-        Some("looks like a placeholder that was not replaced, and is itself the secret")
     } else if secret.starts_with('/') && Path::new(secret).is_file() {
         Some(
             "is the path of a file, and this path is itself the secret; the settings that end in `file` read a file",

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde_json::Value as Json;
+use tumen_actors::transport::Encryption;
 use tumen_actors::transport::tls::TlsMode;
 use tumen_core::cluster::membership::labels::Labels;
 use tumen_core::cluster::membership::member::Zone;
@@ -161,14 +162,15 @@ words! {
     ConflictPolicy, "oldest|newest" { Oldest = "oldest", Newest = "newest", }
     Mode, "async|sync|strong" { Async = "async", Sync = "sync", Strong = "strong", }
     LogFormat, "text|json" { Text = "text", Json = "json", }
-    TlsMode, "accept|prefer|require" { Accept = "accept", Prefer = "prefer", Require = "require", }
+    TlsMode, "prefer|require" { Prefer = "prefer", Require = "require", }
+    Encryption, "auto|always|off" { Auto = "auto", Always = "always", Off = "off", }
     HttpTls, "required|optional" { Required = "required", Optional = "optional", }
 }
 
-/// Whether the HTTP port requires TLS, on a node that requires TLS for connections between nodes.
+/// Whether the HTTP port requires TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpTls {
-    /// Only the health and readiness probes are served without TLS.
+    /// A port beyond loopback needs a certificate. A node with a certificate serves only its probes without TLS.
     Required,
     /// The port serves HTTP and HTTPS.
     Optional,
@@ -341,6 +343,10 @@ impl Value for Secret {
             return Err("is a comment; if a secret begins like a comment, put quotes around it".into());
         }
 
+        if is_placeholder(cleaned(text)) {
+            return Err("is a placeholder that was not replaced; check the tool that should expand it".into());
+        }
+
         let clean = Self::parse(cleaned(text))?;
         match Self::parse(text) {
             Ok(literal) => Ok(Self::merged(&[literal, clean])),
@@ -351,6 +357,15 @@ impl Value for Secret {
     fn show(&self) -> String {
         "redacted".into()
     }
+}
+
+/// Returns true for a variable or a template that a shell or another tool should have expanded. Anybody can guess it.
+fn is_placeholder(text: &str) -> bool {
+    let is_variable =
+        |name: &str| !name.is_empty() && name.chars().all(|it| it.is_ascii_uppercase() || it == '_');
+    let has_brackets =
+        ["${", "$(", "{{"].iter().any(|start| text.starts_with(start)) && text.ends_with(['}', ')']);
+    has_brackets || text.strip_prefix('$').is_some_and(is_variable)
 }
 
 #[cfg(test)]

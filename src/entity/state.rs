@@ -63,7 +63,7 @@ impl<E: Entity> Slot for Option<E> {
     fn state_type(&self) -> StateType {
         StateType {
             version: E::STATE_VERSION,
-            reread: E::CHECKS_READ_BACK.then_some(encoding::reread::<E>),
+            reread: E::CHECKS_READ_BACK.then_some(reread::<E>),
             rewrite: rewrite::<E>,
         }
     }
@@ -88,7 +88,14 @@ impl<E: Entity> Slot for Option<E> {
     }
 }
 
-type Reread = fn(&[u8]) -> Result<Option<Vec<u8>>, encoding::Error>;
+type Reread = fn(&[u8], &mut usize) -> Result<Option<Vec<u8>>, encoding::Error>;
+
+/// As [`encoding::reread`], and sets `held` to the number of collections that it has read.
+fn reread<E: Entity>(bytes: &[u8], held: &mut usize) -> Result<Option<Vec<u8>>, encoding::Error> {
+    let read;
+    (read, *held) = binding::counting(|| encoding::decode_reporting_skipped::<E>(bytes));
+    read?.written_again()
+}
 
 const FILLED: &str = "a state was decoded into the slot";
 
@@ -356,8 +363,7 @@ fn complete(
 fn check_read_back(reread: Reread, saved: &EncodedState) -> Result<(), WriteStateError> {
     let mut held = 0;
     let checked = encoding::check_read_back(&saved.bytes, &mut |bytes| {
-        let rewritten;
-        (rewritten, held) = binding::counting(|| reread(bytes));
+        let rewritten = reread(bytes, &mut held);
         if held < saved.collections.len() { rewritten.map(|_| None) } else { rewritten }
     });
     checked.map_err(WriteStateError::NoReadBack)?;

@@ -74,6 +74,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/margin", get(super::health::margin::show))
         .route("/cluster/ok-to-stop", get(super::health::margin::ok_to_stop))
         .route("/cluster/recovery", get(lost_majority::survey).merge(post(lost_majority::recover)))
+        .route("/cluster/address", get(seeds::own_address))
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/kinds/{kind}", delete(kinds::remove))
         .route("/cluster/purge", get(purge::status).merge(post(purge::begin)))
@@ -275,7 +276,9 @@ async fn ready(State(app): State<AppState>, uri: Uri) -> Result<Json<shapes::Rea
     app.node.readiness().wait_for_short_changes().await;
     match app.node.readiness().check(crate::node::Probe { all_replicas, tried_actors, arbiter_may_fail }) {
         None => Ok(Json(shapes::Ready { ready: true })),
-        Some(reason) => Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", reason)),
+        Some(reason) => {
+            Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", reason).private())
+        }
     }
 }
 

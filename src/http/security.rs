@@ -5,6 +5,7 @@
 //! changes the cluster.
 
 pub(crate) mod access;
+pub(crate) mod audience;
 pub(crate) mod audit_layer;
 pub(crate) mod guard;
 pub(crate) mod role;

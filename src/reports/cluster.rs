@@ -49,3 +49,12 @@ pub struct Node {
     /// The kinds of worker that the node hosts, sorted.
     pub services: Vec<String>,
 }
+
+/// Response to `GET /cluster/address`, with which a node finds the cluster port of an HTTP seed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterAddress {
+    /// The cluster's name.
+    pub(crate) name: String,
+    /// The address of the responding node's cluster port.
+    pub(crate) address: String,
+}

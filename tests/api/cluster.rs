@@ -64,7 +64,7 @@ impl Process {
         command.env(BE_A_NODE, "1").env("NODE_ID", self.name).env("KNOWN_NODES", known);
         command.env("HTTP_ADDR", self.http.to_string()).env("TUMEN_LISTEN", self.listen.to_string());
         // On a loaded machine a healthy node may be silent for longer than a short lease.
-        command.env("TUMEN_LEASE", "5s").env("XDG_STATE_HOME", STATE_HOME);
+        command.env("TUMEN_LEASE", "5s").env("TUMEN_HTTP_OPEN", "true").env("XDG_STATE_HOME", STATE_HOME);
         self.child = Some(command.spawn().unwrap());
     }
 

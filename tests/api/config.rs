@@ -167,7 +167,9 @@ fn only_a_secret_opens_a_port_beyond_this_machine() {
     assert_eq!(config.listen.0, Address::new("0.0.0.0", 7100));
     assert_eq!(config.http, Http::At(Address::new("127.0.0.1", 8080)));
 
-    let config = resolved([open("--cookie 0123456789abcdef --http-token 0123456789abcdef")]);
+    let secrets = "--cookie 0123456789abcdef --http-token 0123456789abcdef";
+    assert!(refused([open(secrets)])[0].contains("set --tls-cert-file, or set --http-tls to optional"));
+    let config = resolved([open(&format!("{secrets} --http-tls optional"))]);
     assert_eq!(config.http, Http::At(Address::new("0.0.0.0", 8080)));
     assert_eq!(config.warnings(), []);
 
@@ -408,12 +410,12 @@ fn secrets_come_from_files_and_are_never_shown() {
 #[test]
 fn valid_but_unusual_settings_give_a_warning() {
     let config = resolved([flags(
-        "--name n --cookie short --bootstrap-expect 2 --partitions 4 --rejoin-grace 5s --memory-only true",
+        "--name n --cookie 0123456789abcdef --http-token short --bootstrap-expect 2 --partitions 4 --rejoin-grace 5s --memory-only true",
     )]);
     assert_eq!(
         warnings(&config),
         [
-            "the cookie has only 5 bytes and can be guessed; use at least 16 bytes",
+            "the HTTP token has only 5 bytes and can be guessed; use at least 16 bytes",
             "--rejoin-grace 5s has no effect without --data-dir",
             "replication 3 requires 3 nodes, and the cluster has 2; until more nodes join, each partition has fewer replicas",
             "with only 4 partitions for 2 nodes, the load may be unbalanced; choose at least 8 for a new cluster",

@@ -60,7 +60,7 @@ async fn start() -> (Node, String) {
     let builder = Node::builder("shop", "node-1").memory_only(true).listen("127.0.0.1:0").partitions(4);
     let builder = builder
         .entity::<Counter>(|e| e.handles_http::<Add>("add").queries_http::<Total>("total").events_http());
-    let node = builder.start().await.unwrap();
+    let node = builder.set("http_open", "true").start().await.unwrap();
     node.ready().await.unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/tumen", listener.local_addr().unwrap());

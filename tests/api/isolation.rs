@@ -42,6 +42,7 @@ fn start(routes: Router) -> (Runtime, Node) {
         .memory_only(true)
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
+        .set("http_open", "true")
         .partitions(2);
     let builder =
         builder.set("http_connections", "32").set("lease", "5s").register::<Parser>().routes(routes);

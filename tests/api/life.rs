@@ -22,6 +22,7 @@ fn builder(name: &str) -> tumen::Builder {
         .memory_only(true)
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
+        .set("http_open", "true")
         .partitions(8)
         .create(CreatePolicy::Manual)
         .kv()
@@ -115,6 +116,7 @@ async fn a_node_stops_and_another_one_starts_in_the_same_process() {
         .memory_only(true)
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
+        .set("http_open", "true")
         .http_token(TOKEN);
     let next = next.start().await.unwrap();
     let http = next.http_address().unwrap();

@@ -56,7 +56,6 @@ async fn a_lone_node_is_healthy_unless_it_was_set_up_for_more_or_has_lost_a_memb
     let node = start(|node| node).await;
     wait_for(&node, 1, Status::Healthy, &[]).await;
 
-    let state = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_tumen"));
     command.args([
         "node",
@@ -69,10 +68,7 @@ async fn a_lone_node_is_healthy_unless_it_was_set_up_for_more_or_has_lost_a_memb
         "--http",
         "off",
     ]);
-    command
-        .args(["--memory-only", "--join", node.address()])
-        .env("XDG_STATE_HOME", state.path())
-        .stdout(Stdio::null());
+    command.args(["--memory-only", "--join", node.address()]).stdout(Stdio::null());
     let second = Process(command.spawn().unwrap());
     wait_for(&node, 2, Status::Degraded, &["copies_missing"]).await;
     drop(second);

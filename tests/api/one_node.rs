@@ -82,6 +82,7 @@ static NODE: LazyLock<Node> = LazyLock::new(|| {
             .memory_only(true)
             .listen("127.0.0.1:0")
             .http("127.0.0.1:0")
+            .set("http_open", "true")
             .partitions(16)
             .mode(Mode::Sync)
             .worker::<Counter>(|w| w.handles::<Add>().handles::<Panic>().handles::<Hang>())
@@ -481,8 +482,12 @@ fn a_port_in_use_is_reported_with_its_address() {
         .block_on(Node::builder("shop", "node-2").memory_only(true).listen(&taken).start())
         .unwrap_err();
     assert!(matches!(&refused, Error::Bind { address, .. } if *address == taken), "{refused}");
-    let refused =
-        Node::builder("shop", "node-2").memory_only(true).listen("127.0.0.1:0").http(&taken).start();
+    let refused = Node::builder("shop", "node-2")
+        .memory_only(true)
+        .listen("127.0.0.1:0")
+        .http(&taken)
+        .set("http_open", "true")
+        .start();
     let refused = RUNTIME.block_on(refused).unwrap_err();
     assert!(
         refused.to_string().starts_with(&format!("cannot listen on the HTTP port {taken}: ")),

@@ -126,7 +126,7 @@ fn topics_and_groups_reach_other_processes_by_code_http_and_by_hand() {
         return;
     }
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let node = builder("node-1").http("127.0.0.1:0").start().await.unwrap();
+        let node = builder("node-1").http("127.0.0.1:0").set("http_open", "true").start().await.unwrap();
         node.ready().await.unwrap();
         let sensors = node.group::<Load>("sensors").unwrap();
         assert!(sensors.members().is_empty() && node.admin().groups().is_empty() && node.admin().topics().is_empty());

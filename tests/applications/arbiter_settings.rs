@@ -21,8 +21,8 @@ fn sources(url: &str) -> [Layer; 4] {
 fn a_url_is_shown_without_its_password() {
     for (url, shown) in [
         ("postgres://shop:hunter2@db:5433/shop\n", "postgres://db:5433/shop"),
-        ("postgresql://a,b/shop?sslmode=require&password=hunter2", "postgresql://a,b/shop"),
-        ("postgres://db/shop?port=6432&user=shop@live&password=a@hunter2", "postgres://db/shop"),
+        ("postgresql://a,b/shop?sslmode=require&password=hunter2", "postgres://a:5432,b:5432/shop"),
+        ("postgres://db/shop?port=6432&user=shop@live&password=a@hunter2", "postgres://db:6432/shop"),
         ("host=db user=shop password='a://hunter2' dbname=shop", "postgres://db:5432/shop"),
         ("kubernetes://shop?namespace=live", "kubernetes://shop"),
     ] {
@@ -75,10 +75,10 @@ fn an_invalid_url_is_rejected_without_its_password() {
 #[test]
 fn a_pod_needs_only_the_url_and_the_cookie() {
     for (others, listen) in [
-        ("cookie = 'secret'", "0.0.0.0:7100"),
-        ("cookie = 'secret'\nname = 'pod'", "0.0.0.0:7100"),
-        ("cookie = 'secret'\nhttp = '127.0.0.1:8080'", "0.0.0.0:7100"),
-        ("cookie = 'secret'\njoin = 'pods:7200'", "0.0.0.0:7200"),
+        ("cookie = '0123456789abcdef'", "0.0.0.0:7100"),
+        ("cookie = '0123456789abcdef'\nname = 'pod'", "0.0.0.0:7100"),
+        ("cookie = '0123456789abcdef'\nhttp = '127.0.0.1:8080'", "0.0.0.0:7100"),
+        ("cookie = '0123456789abcdef'\njoin = 'pods:7200'", "0.0.0.0:7200"),
         ("", "127.0.0.1:7100"),
     ] {
         let file = Layer::toml(Path::new("tumen.toml"), &format!("arbiter = 'postgres://db'\n{others}"));

@@ -119,7 +119,11 @@ async fn hook_and_origins_open_only_the_messages_and_events_that_they_allow() {
     }
     for line in include_str!("../../src/http/openapi/operations.txt").lines().skip(1) {
         let request = line.split(" |").next().unwrap().replace("{kind}", "cart").replace(['{', '}'], "");
-        let expected = if ["GET /health", "GET /ready"].contains(&&*request) { "200" } else { "401" };
+        let expected = if ["GET /health", "GET /ready", "GET /cluster/address"].contains(&&*request) {
+            "200"
+        } else {
+            "401"
+        };
         assert_eq!(outcome(&cluster, &request, &[PAGE, ("cookie", "user=all")]).await, expected, "{request}");
     }
 }
@@ -146,7 +150,11 @@ async fn a_hook_closes_the_routes_of_operators_on_a_node_without_a_token() {
     let cluster = TestCluster::new(1).seed(1).start(|node| shop(node).authorize(is_own)).await;
     for line in include_str!("../../src/http/openapi/operations.txt").lines().skip(1) {
         let request = line.split(" |").next().unwrap().replace("{kind}", "cart").replace(['{', '}'], "");
-        let expected = if ["GET /health", "GET /ready"].contains(&&*request) { "200" } else { "403" };
+        let expected = if ["GET /health", "GET /ready", "GET /cluster/address"].contains(&&*request) {
+            "200"
+        } else {
+            "403"
+        };
         assert_eq!(outcome(&cluster, &request, &[("cookie", "user=all")]).await, expected, "{request}");
     }
 }

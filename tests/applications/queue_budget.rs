@@ -201,8 +201,9 @@ async fn calls_are_rejected_and_the_neighbour_of_a_slow_entity_is_served() {
         };
         let (mut replies, taken) = tokio::join!(join_all((0..SHARE + 10).map(call)), meanwhile);
 
-        // The first call has left the queue for its handler.
-        assert_eq!(taken.len(), SHARE + 1, "{receiver}");
+        // The first call has left the queue for its handler. Every third comes from the receiver's node, and counts as
+        // outgoing too.
+        assert_eq!(taken.len(), SHARE * 6 / 7 + 1, "{receiver}");
         replies.drain(taken.len()..).for_each(|reply| assert_fails(reply, "overloaded"));
         assert!(replies.iter().all(Result::is_ok), "{receiver}");
     }

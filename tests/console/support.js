@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -27,8 +27,11 @@ export async function eventually(check) {
 /** Starts a program of the dev build. `child.output` collects its stdout. */
 export function start(test, program, args, variables = {}) {
   const state = mkdtempSync(`${tmpdir()}/tumen-console-`);
+  // Nodes of one user find the same cookie.
+  mkdirSync(`${state}/tumen`);
+  writeFileSync(`${state}/tumen/cookie`, "generated-for-all-nodes-of-the-tests");
   const storage = variables.TUMEN_DATA_DIR ? {} : { TUMEN_MEMORY_ONLY: "true" };
-  const env = { PATH, XDG_STATE_HOME: state, ...storage, ...variables };
+  const env = { PATH, XDG_STATE_HOME: state, TUMEN_HTTP_OPEN: "true", ...storage, ...variables };
   const child = Object.assign(spawn(`${TARGET_DIR}/debug/${program}`, args, { env, stdio: ["ignore", "pipe", "ignore"] }), { output: "" });
   const ended = once(child, "exit");
   child.stdout.on("data", (text) => (child.output += text));

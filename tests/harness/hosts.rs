@@ -91,6 +91,7 @@ impl Hosts {
         node.host = Some(id);
         node.envs
             .extend(["TUMEN_COOKIE", "TUMEN_HTTP_TOKEN"].map(|name| (name.to_owned(), SECRET.to_owned())));
+        node.envs.push(("TUMEN_HTTP_TLS".to_owned(), "optional".to_owned()));
         node
     }
 

@@ -68,6 +68,7 @@ pub fn state_home() -> &'static Path {
         let home = built("../tmp").join(format!("state-{}", std::process::id()));
         // A process of an earlier run may have had the same id.
         drop(std::fs::remove_dir_all(&home));
+        node::share_generated_cookie(&home);
         home
     })
 }

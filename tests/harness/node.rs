@@ -1,6 +1,8 @@
 //! One node, with the processes of its consecutive runs.
 
+use std::fs::DirBuilder;
 use std::fs::File;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
@@ -138,6 +140,7 @@ impl Node {
             command.args(&self.flags).arg("--end-with-stdin");
         }
         command.env("XDG_STATE_HOME", self.state_dir());
+        share_generated_cookie(&self.state_dir());
         if !self.needs_memory_only() {
             command.env_remove(MEMORY_ONLY);
         }
@@ -286,9 +289,18 @@ fn without_settings(mut command: Command) -> Command {
 }
 
 /// Keeps the nodes that a command starts out of the user's home directory. Without a data directory they run in memory,
-/// unless the test removes [`MEMORY_ONLY`].
+/// unless the test removes [`MEMORY_ONLY`]. They need no token, unless it sets `TUMEN_HTTP_OPEN` to `false`.
 pub fn isolate(command: &mut Command) -> &mut Command {
-    command.env("XDG_STATE_HOME", state_home()).env(MEMORY_ONLY, "true")
+    command.env("XDG_STATE_HOME", state_home()).env(MEMORY_ONLY, "true").env("TUMEN_HTTP_OPEN", "true")
+}
+
+/// Makes this state directory one of the same user as all others, whose nodes find the same generated cookie.
+pub fn share_generated_cookie(state_home: &Path) {
+    let dir = state_home.join("tumen");
+    DirBuilder::new().recursive(true).mode(0o700).create(&dir).unwrap();
+    if !dir.join("cookie").exists() {
+        std::fs::write(dir.join("cookie"), "generated-for-all-nodes-of-the-tests\n").unwrap();
+    }
 }
 
 /// Prints the end of a log.

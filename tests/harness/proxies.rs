@@ -39,6 +39,8 @@ struct State {
     /// The process id of each node.
     processes: Vec<Option<u32>>,
     streams: Vec<TcpStream>,
+    /// The bytes of each flow, if they are recorded.
+    recorded: Option<BTreeMap<Flow, Vec<u8>>>,
     ended: bool,
 }
 
@@ -78,6 +80,12 @@ impl Proxies {
     /// Holds back the data of one direction of a connection, after `passing` bytes.
     pub(crate) fn stall(&self, dialler: SocketAddr, direction: Direction, passing: usize) {
         self.shared.state.lock().unwrap().stalls.insert((dialler, direction), passing);
+    }
+
+    /// Returns the bytes of each direction of each connection since the last call. The first call begins the recording.
+    pub fn take_traffic(&self) -> Vec<Vec<u8>> {
+        let recorded = self.shared.state.lock().unwrap().recorded.replace(BTreeMap::new());
+        recorded.unwrap_or_default().into_values().collect()
     }
 
     /// Restores all connections.
@@ -158,6 +166,10 @@ impl Shared {
     }
 
     fn forward(&self, bytes: &[u8], to: &mut TcpStream, flow: Flow) -> std::io::Result<()> {
+        if let Some(recorded) = &mut self.state.lock().unwrap().recorded {
+            recorded.entry(flow).or_default().extend(bytes);
+        }
+
         let mut passing = bytes.len();
         if let Some(left) = self.state.lock().unwrap().stalls.get_mut(&flow) {
             passing = passing.min(*left);

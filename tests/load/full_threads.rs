@@ -128,6 +128,7 @@ fn run_node(setup: &str) {
         .join((seed != listen).then_some(seed))
         .listen(listen)
         .http(http)
+        .set("http_open", "true")
         .partitions(12)
         .min_nodes(3)
         .call_deadline(DEADLINE);

@@ -256,6 +256,7 @@ impl Alone {
         let process = Command::new("sh")
             .args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh"])
             .arg(bare().get_program())
+            .env("TUMEN_HTTP_OPEN", "true")
             .env("XDG_STATE_HOME", tumen_harness::state_home())
             .args(["node", "--name", "node-1", "--listen", listen, "--http", http, "--mode", "strong"])
             .args(["--data-dir", dir.to_str().unwrap(), "--log", "json"])

@@ -26,6 +26,7 @@ fn a_node_whose_disk_fails_ends_with_its_reason() {
     let address = ports::take();
     let child = Command::new("sh")
         .args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
+        .env("TUMEN_HTTP_OPEN", "true")
         .env("XDG_STATE_HOME", tumen_harness::state_home())
         .args(["--name", "node-1", "--listen", &listen, "--http", &address, "--create", "manual"])
         .args(["--data-dir", dir.path().to_str().unwrap(), "--end-with-stdin"])

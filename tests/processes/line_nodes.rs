@@ -23,6 +23,10 @@ pub(crate) struct Process {
 }
 
 impl Process {
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Sends a line to the application and returns its reply. `None`: the process has exited.
     fn ask(&mut self, line: &str) -> Option<String> {
         writeln!(self.stdin, "{line}").ok()?;
@@ -48,7 +52,7 @@ impl Drop for Process {
 
 pub(crate) struct Place {
     pub(crate) name: String,
-    listen: SocketAddr,
+    pub(crate) listen: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) process: Mutex<Option<Process>>,
 }
@@ -57,11 +61,21 @@ pub(crate) struct Place {
 pub(crate) struct LineNodes {
     pub(crate) places: Vec<Place>,
     pub(crate) dir: TempDir,
+    /// True if each node logs to the file `NAME.log` in `dir`.
+    pub(crate) logs_to_files: bool,
 }
 
 impl LineNodes {
     /// Starts them. In their processes the test never gets past this call, and runs `run_node` with the version instead.
     pub(crate) fn start(version: &str, run_node: fn(&str)) -> Self {
+        let nodes = Self::prepare(run_node);
+        (0..3).for_each(|at| nodes.launch(at, version));
+        (0..3).for_each(|at| nodes.wait_until_ready(at));
+        nodes
+    }
+
+    /// As [`Self::start`], but launches none.
+    pub(crate) fn prepare(run_node: fn(&str)) -> Self {
         own_process::play_role(VERSION, run_node);
         let place = |number| Place {
             name: format!("node-{number}"),
@@ -69,10 +83,7 @@ impl LineNodes {
             http: ports::take().parse().unwrap(),
             process: Mutex::default(),
         };
-        let nodes = Self { places: (1..=3).map(place).collect(), dir: TempDir::new().unwrap() };
-        (0..3).for_each(|at| nodes.launch(at, version));
-        (0..3).for_each(|at| nodes.wait_until_ready(at));
-        nodes
+        Self { places: (1..=3).map(place).collect(), dir: TempDir::new().unwrap(), logs_to_files: false }
     }
 
     pub(crate) fn launch(&self, at: usize, version: &str) {
@@ -90,6 +101,11 @@ impl LineNodes {
         command.env("TUMEN_STATE_DIR", self.dir.path().join("state"));
         command.envs(variables.iter().cloned());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
+        if self.logs_to_files {
+            let path = self.dir.path().join(format!("{}.log", place.name));
+            command.stderr(std::fs::File::options().create(true).append(true).open(path).unwrap());
+        }
+
         let mut child = command.spawn().unwrap();
         let stdin = child.stdin.take().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());

@@ -12,6 +12,7 @@ mod alerts;
 mod available;
 mod backup;
 mod certificates;
+mod closed;
 mod cluster_bad_input;
 mod cluster_config;
 mod cluster_damage;

@@ -75,11 +75,11 @@ fn tally(outcomes: impl IntoIterator<Item = Result<()>>) -> String {
 
 async fn write_for_25_seconds(node: Node, caller: usize, blob: Bytes) -> Vec<Result<()>> {
     let until = Instant::now() + Duration::from_secs(25);
-    let options = CallOptions::default().within(Duration::from_millis(300));
+    let options = CallOptions { within: Duration::from_millis(300), ..CallOptions::default() };
     let mut outcomes = Vec::new();
     while Instant::now() < until {
         let worker = node.worker::<Blobs>(format!("{caller}-{}", outcomes.len()));
-        outcomes.push(worker.with(options).set(blob.clone()).await);
+        outcomes.push(worker.with_options(options.clone()).set(blob.clone()).await);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     outcomes

@@ -75,6 +75,7 @@ fn a_node_raises_its_soft_limit() {
     let address = ports::take();
     let mut node = Command::new("sh")
         .args(["-c", r#"ulimit -S -n 256; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
+        .env("TUMEN_HTTP_OPEN", "true")
         .env("XDG_STATE_HOME", tumen_harness::state_home())
         .args([
             "--name",

@@ -113,7 +113,9 @@ fn a_killed_node_keeps_the_unread_events_of_a_deleted_and_a_living_entity() {
 
     let database = Database::default();
     let runtime = Runtime::new().unwrap();
-    let node = runtime.block_on(builder(folder.path(), &database).http("127.0.0.1:0").start()).unwrap();
+    let node = runtime
+        .block_on(builder(folder.path(), &database).http("127.0.0.1:0").set("http_open", "true").start())
+        .unwrap();
     wait_for_status(&node, "entities that wait: 1; FAILING: 1");
     *database.0.lock().unwrap() = Some(Vec::new());
     wait_for_status(&node, "counter.rows has caught up");

@@ -41,7 +41,7 @@ pub(crate) fn use_tls(cluster: &mut Cluster, number: usize, dir: &Path) {
     node.flag(&["--http-tls", "optional"]);
 }
 
-fn use_secret(cluster: &mut Cluster, number: usize, flag: &str, secret: &str) {
+pub(crate) fn use_secret(cluster: &mut Cluster, number: usize, flag: &str, secret: &str) {
     let path = cluster.dir().join(secret);
     fs::write(&path, secret).unwrap();
     cluster.node_mut(number).flag(&[flag, path.to_str().unwrap()]);
@@ -62,7 +62,7 @@ fn pair() -> (Cluster, PathBuf) {
 }
 
 /// Starts both nodes of a pair. Each must log its reason, and the first must stay alone.
-fn assert_refused(mut cluster: Cluster, reasons: [&str; 2]) {
+pub(crate) fn assert_refused(mut cluster: Cluster, reasons: [&str; 2]) {
     cluster.start_all();
     (0..2).for_each(|number| wait_for_log(&cluster, number, reasons[number]));
     cluster.get(0, "/ready");
@@ -105,7 +105,7 @@ fn refusal(cluster: &mut Cluster, certs: &Path, name: Option<&str>) -> String {
 
 #[test]
 fn a_node_without_tls_is_rejected() {
-    assert_refused(pair().0, ["it connects without TLS", "it uses TLS and this node does not"]);
+    assert_refused(pair().0, ["it connects without TLS", "it uses TLS certificates and this node does not"]);
 }
 
 #[test]
@@ -151,7 +151,8 @@ fn an_expired_certificate_is_rejected_by_others_and_by_its_own_node() {
     assert!(!cluster.node_mut(1).wait_for_end(PATIENCE).success());
 }
 
-/// A node checks its own certificate. So here a tunnel adds the certificate of node-3 to the connection of node-2.
+/// A node checks its own certificate. So here a tunnel adds the certificate of node-3 to the connection of node-2, whose
+/// proof then belongs to another connection.
 #[test]
 fn the_certificate_of_another_node_is_rejected() {
     let (mut cluster, certs) = pair();
@@ -172,7 +173,7 @@ fn the_certificate_of_another_node_is_rejected() {
         };
         while pass(&mut plain, &mut encrypted) && pass(&mut encrypted, &mut plain) {}
     });
-    assert_refused(cluster, ["its certificate is not for the node node-2", "dial failed"]);
+    assert_refused(cluster, ["wrong cookie", "another cookie"]);
 }
 
 #[test]
@@ -254,10 +255,13 @@ fn a_running_cluster_changes_to_tls_and_then_to_another_authority() {
             check(answer.body == value.as_bytes(), || answer.code())
         });
     };
-    (0..3).for_each(|number| use_tls(&mut cluster, number, &certs));
+
     for (mode, number) in
-        ["accept", "prefer", "require"].into_iter().flat_map(|mode| [0, 1, 2].map(|number| (mode, number)))
+        ["prefer", "require"].into_iter().flat_map(|mode| [0, 1, 2].map(|number| (mode, number)))
     {
+        if mode == "prefer" {
+            use_tls(&mut cluster, number, &certs);
+        }
         cluster.node_mut(number).forget_flags(&["--tls-mode"]);
         cluster.node_mut(number).flag(&["--tls-mode", mode]);
         restart(&mut cluster, number);

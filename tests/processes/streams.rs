@@ -80,8 +80,15 @@ fn lost_readers_leave_their_room_and_a_stalled_one_delays_no_stop() {
         return;
     }
     let runtime = Runtime::new().unwrap();
-    let node =
-        runtime.block_on(builder("sender").http("127.0.0.1:0").set("stop_deadline", "60s").start()).unwrap();
+    let node = runtime
+        .block_on(
+            builder("sender")
+                .http("127.0.0.1:0")
+                .set("http_open", "true")
+                .set("stop_deadline", "60s")
+                .start(),
+        )
+        .unwrap();
     runtime.block_on(node.ready()).unwrap();
     let members = || runtime.block_on(async { node.entity::<Room>("a").say("hello".into()).await.ok() });
 

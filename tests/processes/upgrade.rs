@@ -32,7 +32,7 @@ pub(crate) fn start_old(options: Options) -> Cluster {
 pub(crate) fn replace(cluster: &mut Cluster, number: usize, program: Program) {
     cluster.terminate(number);
     let node = cluster.node_mut(number);
-    node.forget_flags(&["--upgrade"]);
+    node.forget_flags(&["--upgrade", "--encryption"]);
     match program {
         Program::Old => node.other_version = Some(tumen_harness::old_program()),
         Program::New(flags) => {
@@ -138,6 +138,22 @@ fn a_manual_upgrade_can_be_rolled_back_until_the_command() {
 
         let output = bare().args(["cluster", "upgrade", "--http", &cluster.node(0).http]).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains("cluster version 0.2.0"), "{output:?}");
+        wait_for(cluster, "0.2.0", "strong");
+    });
+    assert_kept(&cluster, &keys);
+}
+
+#[test]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
+fn a_cluster_with_a_cookie_gets_encryption_by_one_deploy_and_can_go_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let cookie = dir.path().join("cookie");
+    std::fs::write(&cookie, "the-cookie-of-both-versions").unwrap();
+    let mut cluster = start_old(options().flags(&["--cookie-file", cookie.to_str().unwrap()]));
+    let keys = write_during(&mut cluster, 0, |cluster| {
+        deploy(cluster, Program::New(&["--upgrade", "manual", "--encryption", "always"]));
+        deploy(cluster, Program::Old);
+        deploy(cluster, Program::New(&["--encryption", "always"]));
         wait_for(cluster, "0.2.0", "strong");
     });
     assert_kept(&cluster, &keys);

@@ -79,7 +79,7 @@ fn a_wait_outlives_its_primary() {
         return;
     }
     let runtime = Runtime::new().unwrap();
-    let node = runtime.block_on(builder("a").http("127.0.0.1:0").start()).unwrap();
+    let node = runtime.block_on(builder("a").http("127.0.0.1:0").set("http_open", "true").start()).unwrap();
     let http = node.http_address().unwrap();
     let join = |name| {
         Process(own_process::command().env(JOINS, format!("{name} {}", node.address())).spawn().unwrap())

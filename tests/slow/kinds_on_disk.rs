@@ -13,7 +13,8 @@ use crate::SECOND;
 use crate::kinds::{Kind, Sums, add, register};
 
 fn builder(dir: &Path) -> Builder {
-    let node = Node::builder("shop", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0");
+    let node =
+        Node::builder("shop", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").set("http_open", "true");
     node.partitions(2).replication(1).mode(Mode::Sync).data_dir(dir)
 }
 

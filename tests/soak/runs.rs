@@ -110,7 +110,10 @@ async fn run_generations(cluster: &TestCluster) -> Growth {
 async fn nodes_in_one_process() {
     let life = async |nth| {
         let data = tempfile::tempdir().unwrap();
-        let builder = Node::builder("soak", format!("node-{nth}")).listen("127.0.0.1:0").http("127.0.0.1:0");
+        let builder = Node::builder("soak", format!("node-{nth}"))
+            .listen("127.0.0.1:0")
+            .http("127.0.0.1:0")
+            .set("http_open", "true");
         let builder = if nth % 2 == 1 { builder.data_dir(data.path()) } else { builder.memory_only(true) };
         let node = setup(builder).start().await.unwrap();
         node.ready().await.unwrap();

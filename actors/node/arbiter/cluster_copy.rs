@@ -2,6 +2,7 @@
 //! [`super::arbitration`] writes and restores it.
 
 mod patch;
+mod seal;
 mod slots;
 mod store;
 #[cfg(test)]
@@ -18,6 +19,7 @@ pub(crate) use self::slots::{CopyFailure, Overwrite};
 pub(crate) use self::store::{FetchedCopy, Form, Store, Stored};
 use crate::clock::Clock;
 use crate::cluster::arbiter::CopyStore;
+use crate::transport::Cookies;
 
 /// This node's connection to the copy's store, and the outcomes of its last reads and writes.
 pub(crate) struct CopyClient {
@@ -41,9 +43,9 @@ pub(crate) struct ArbiterCopyProgress {
 }
 
 impl CopyClient {
-    pub(crate) fn new(user: CopyStore, window: Duration) -> Self {
+    pub(crate) fn new(user: CopyStore, window: Duration, cookies: Cookies) -> Self {
         Self {
-            store: Store::new(user, window),
+            store: Store::new(user, window, cookies),
             obstacle: Mutex::new(None),
             last: Mutex::new(None),
             last_failure: Mutex::new(None),

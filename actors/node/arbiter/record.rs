@@ -94,7 +94,7 @@ impl Arbitration {
         };
         let mut copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
         let unwanted_copy = if arbiter.keeps_copy { None } else { copy_store.take() };
-        let copy_client = copy_store.map(|store| CopyClient::new(store, window));
+        let copy_client = copy_store.map(|store| CopyClient::new(store, window, arbiter.cookies.clone()));
         Some(Self {
             copy_client,
             unwanted_copy: unwanted_copy.into(),

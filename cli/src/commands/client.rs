@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use sse_core::{MessageEvent, SseDecoder, SseEvent};
 use tumen::__cli::{https, read_secret_file, shapes, text};
 use tumen::config::{Address, Secret, Value};
+use tumen::config::{GeneratedSecret, HttpTls};
 use tumen_actors::transport::tls;
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
@@ -41,9 +42,13 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = <Duration as Value>::parse_input)]
     timeout: Duration,
     /// File that contains the HTTP token, if the node requires one. Alternatively, put the token itself in
-    /// TUMEN_HTTP_TOKEN.
+    /// TUMEN_HTTP_TOKEN. For a node on this machine, the default is the token that it has generated.
     #[arg(long, value_name = "PATH", env = "TUMEN_HTTP_TOKEN_FILE", value_parser = super::paths::parser())]
     http_token_file: Option<PathBuf>,
+    /// With `optional`, the token is also sent to another machine without https. Use it if something else protects the
+    /// connection.
+    #[arg(long, value_name = "required|optional", env = "TUMEN_HTTP_TLS", default_value = "required", value_parser = HttpTls::parse_input)]
+    http_tls: HttpTls,
     /// PEM file with the certificate authority (CA) that signed the node's certificate, for an https address.
     #[arg(long, value_name = "PATH", env = "TUMEN_TLS_CA_FILE", value_parser = super::paths::parser())]
     tls_ca_file: Option<PathBuf>,
@@ -212,6 +217,13 @@ impl Client {
         let agent = Agent::new_with_config(config);
 
         let mut tokens = tokens(args)?;
+        let is_exposed = args.http.starts_with("http://") && !is_loopback(&args.http);
+        if is_exposed && !tokens.is_empty() && args.http_tls == HttpTls::Required {
+            return Err(CliError::Tls(format!(
+                "the token would reach {} in plain text; use https, or set --http-tls optional if something else protects it",
+                args.http
+            )));
+        }
         let token = if tokens.is_empty() { None } else { Some(tokens.remove(0)) };
         let mut client = Self { agent, base: args.http.clone(), token, timeout: args.timeout };
         // During a token rotation the node may accept only one of the tokens.
@@ -534,7 +546,10 @@ fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
         (None, Some(token)) => Secret::parse_input(&token).map_err(|err| {
 format!("TUMEN_HTTP_TOKEN {err}; it holds one token, and TUMEN_HTTP_TOKEN_FILE names a file with several")
 }),
-        (None, None) => return Ok(Vec::new()),
+        (None, None) => match GeneratedSecret::Token.read() {
+            Some(token) if is_loopback(&args.http) => Ok(token),
+            _ => return Ok(Vec::new()),
+        },
     };
     Ok(secret.map_err(CliError::Token)?.accepted().map(|token| format!("Bearer {}", token.trim())).collect())
 }

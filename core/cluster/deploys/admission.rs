@@ -37,6 +37,11 @@ impl Admission {
         self.0.is_some_and(|known| known.has_newest_format)
     }
 
+    /// Returns whether the cluster admits nodes that are older than this release. `None` if the node knows no cluster.
+    pub fn admits_before(self, release: Release) -> Option<bool> {
+        self.0.map(|known| known.oldest_admitted < release)
+    }
+
     /// Returns the cluster's version if it keeps this peer out. A member of a newer snapshot passes, because the raise
     /// may have been abandoned while this node was away.
     pub fn version_above(self, peer: &Greeting) -> Option<Release> {

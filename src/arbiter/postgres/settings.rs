@@ -69,6 +69,16 @@ impl DatabaseUrl {
         let config = client_config(parameters)?;
         let servers = servers?;
 
+        // These parts are shown, also in the server's errors. After a wrong separator they include the next parameter.
+        let hosts = servers.iter().map(|server| ("host", Some(&*server.host)));
+        for (name, value) in hosts.chain([("user", config.get_user()), ("dbname", config.get_dbname())]) {
+            if value.is_some_and(|value| value.contains('=')) {
+                let advice =
+                    "it contains =, so separate the parameters with spaces, or with ? and & in a URL";
+                return Err(UrlError::Invalid { name, advice });
+            }
+        }
+
         if password_file.is_some() && config.get_password().is_some_and(|password| !password.is_empty()) {
             return Err(UrlError::TwoPasswords);
         }
@@ -78,12 +88,6 @@ impl DatabaseUrl {
             return Err(UrlError::Invalid { name: "sslmode", advice });
         }
         Ok(Self { servers, config, tls, variables, password_file })
-    }
-
-    /// Returns a URL with only the servers and the database.
-    pub(in crate::arbiter) fn show(&self) -> String {
-        let servers: Vec<String> = self.servers.iter().map(Server::to_string).collect();
-        format!("postgres://{}/{}", servers.join(","), self.config.get_dbname().unwrap_or_default())
     }
 
     /// Reads the files. Each connection does so again, because their contents rotate.

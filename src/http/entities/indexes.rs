@@ -16,6 +16,7 @@ use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::handlers::get;
 use crate::http::requests::query;
+use crate::http::security::audience::Audience;
 use crate::http::security::guard::AdmittedByHook;
 use crate::http::workers::calls::{json_response, segment};
 use crate::index::{Cursor, EncodedQuery, Found, JsonLookup, Lookup, PAGE_LEN_DEFAULT, Replies};
@@ -58,13 +59,13 @@ pub(crate) async fn verify(State(app): State<AppState>) -> Result<Json<Value>, E
 
 async fn page(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
-    let page = lookup.await.map_err(|err| for_client(err, &request))?;
+    let page = lookup.await?;
     Ok(json_response(json!(page).to_string().into()))
 }
 
 async fn count(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
-    let count = lookup.count().await.map_err(|err| for_client(err, &request))?;
+    let count = lookup.count().await?;
     Ok(json_response(json!({ "count": count }).to_string().into()))
 }
 
@@ -77,7 +78,7 @@ async fn page_with_replies(
     let query = encode_query(route, &parameters.arguments.take().unwrap_or_default())?;
     let lookup = lookup_with(&app.node, request.uri(), parameters)?;
 
-    let mut found = lookup.request.found_rows().await.map_err(|err| for_client(err, &request))?;
+    let mut found = lookup.request.found_rows().await?;
     let mut rejected = 0;
     let hook = request.extensions().get::<AdmittedByHook>().cloned();
     if let Some(hook) = hook {
@@ -174,18 +175,6 @@ fn reply_field(route: &JsonRoute, reply: Reply) -> String {
     });
     match json {
         Ok(json) => format!(r#""reply":{}"#, String::from_utf8_lossy(&json)),
-        Err(err) => format!(r#""error":{}"#, ErrorResponse::from(err).into_json()),
-    }
-}
-
-/// The reason why an index isn't ready may name the entity of another user.
-fn for_client(error: Error, request: &Request) -> Error {
-    match error {
-        Error::IndexNotReady(_) if request.extensions().get::<AdmittedByHook>().is_some() => {
-            Error::IndexNotReady(
-                "the index is not ready; retry later; `tumen status` shows the reason".into(),
-            )
-        }
-        other => other,
+        Err(err) => format!(r#""error":{}"#, ErrorResponse::from(err).into_json(Audience::current())),
     }
 }

@@ -18,6 +18,7 @@ use tumen_core::partitions::routing::RouteError;
 use tumen_core::supervision::ActorName;
 
 use crate::error::{Error, ErrorCause, TypedError};
+use crate::http::security::audience::{self, Audience};
 use crate::http::security::audit_layer::ErrorCode;
 use crate::http::shapes::{self, ErrorBody};
 
@@ -28,6 +29,10 @@ pub(crate) struct ErrorResponse {
     body: ErrorBody,
     typed: Option<Box<TypedError>>,
     cause: Option<Box<ErrorCause>>,
+    /// True if only a [trusted](Audience::Trusted) client gets the texts.
+    is_private: bool,
+    /// The id under which the node has logged the texts that it withholds.
+    id: Option<Box<str>>,
 }
 
 #[derive(Serialize)]
@@ -45,12 +50,49 @@ struct Fields<'a> {
     value: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'a ErrorCause>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a str>,
 }
 
 impl ErrorResponse {
     /// Creates the response to a request that changed nothing.
     pub(crate) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
-        Self { status, body: ErrorBody::unchanged(code, message), typed: None, cause: None }
+        Self {
+            status,
+            body: ErrorBody::unchanged(code, message),
+            typed: None,
+            cause: None,
+            is_private: false,
+            id: None,
+        }
+    }
+
+    /// Marks the message as one that may quote a failure.
+    pub(crate) const fn private(mut self) -> Self {
+        self.is_private = true;
+        self
+    }
+
+    /// Replaces the texts that this audience may not read.
+    fn shown_to(mut self, audience: Audience) -> Self {
+        if !self.is_private || audience == Audience::Trusted {
+            return self;
+        }
+        let error = &mut self.body.error;
+        let id = audience::withhold(&error.code, &error.message);
+        let outcome = match error.changed {
+            Some(false) if self.status == StatusCode::SERVICE_UNAVAILABLE => {
+                "nothing was changed, so retry later"
+            }
+            Some(false) => "nothing was changed",
+            Some(true) => "something was changed",
+            None => "it is unknown whether anything was changed",
+        };
+        error.message =
+            format!("the request has failed; {outcome}; the node has logged the reason with the id {id}");
+        self.cause = None;
+        self.id = Some(id.into());
+        self
     }
 
     /// Changes the response to say that another part of the request has changed something.
@@ -113,8 +155,8 @@ impl ErrorResponse {
     }
 
     /// Returns the JSON of the body's field `error`.
-    pub(crate) fn into_json(self) -> String {
-        serde_json::to_string(&self.fields()).expect("an error has only texts and JSON")
+    pub(crate) fn into_json(self, audience: Audience) -> String {
+        serde_json::to_string(&self.shown_to(audience).fields()).expect("an error has only texts and JSON")
     }
 
     fn fields(&self) -> Fields<'_> {
@@ -124,6 +166,7 @@ impl ErrorResponse {
             r#type: typed.map(TypedError::name),
             value: typed.map(TypedError::raw_value),
             cause: self.cause.as_deref(),
+            id: self.id.as_deref(),
         }
     }
 
@@ -151,13 +194,15 @@ impl From<Error> for ErrorResponse {
         } else {
             None
         };
+        let is_private = is_private(&error, status);
         let typed = if let Error::Typed(typed) = error { Some(typed) } else { None };
-        Self { status, body: ErrorBody { error: error_json }, typed, cause }
+        Self { status, body: ErrorBody { error: error_json }, typed, cause, is_private, id: None }
     }
 }
 
 impl IntoResponse for ErrorResponse {
-    fn into_response(self) -> Response {
+    fn into_response(mut self) -> Response {
+        self = self.shown_to(Audience::current());
         let code = Extension(ErrorCode(self.body.error.code.clone()));
         let mut response = (self.status, code, Json(Body { error: self.fields() })).into_response();
         let headers = response.headers_mut();
@@ -175,6 +220,18 @@ impl IntoResponse for ErrorResponse {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response
+    }
+}
+
+/// Rejections and typed errors are meant for clients, and the other errors of a call have fixed texts. Any other error that
+/// is no fault of the client may quote a failure.
+fn is_private(error: &Error, status: StatusCode) -> bool {
+    let is_failure = |code: &str| matches!(code, "worker_failed" | "start_failed");
+    match error {
+        Error::Typed(_) => false,
+        Error::Call(_) => is_failure(error.code()) && !error.is_reply_erased(),
+        Error::Handler(handler) if handler.passed_on().is_some_and(|cause| is_failure(&cause.code)) => true,
+        _ => is_failure(error.code()) || status.is_server_error(),
     }
 }
 

@@ -7,20 +7,33 @@ use axum::extract::{ConnectInfo, Request};
 use axum::middleware::Next;
 use axum::response::Response;
 
+use super::audience::Audience;
 use crate::audit;
+use crate::node::security::secrets::AcceptedToken;
 use crate::node::security::token_role::Role;
 
 /// Identity of a client, as far as it is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClientIdentity {
     /// Any client. The path needs no token.
     Anybody,
-    /// A client on this machine. The node has no token.
+    /// A client on this machine. The node is open to them.
     Local,
-    /// A client with one of the node's tokens, counted from 0.
-    Token(usize),
+    /// A client with one of the node's tokens.
+    Token(AcceptedToken),
     /// A client to which the application's own server has given a role.
-    Application,
+    Application(Role),
+}
+
+impl ClientIdentity {
+    pub(crate) fn audience(&self) -> Audience {
+        let may_read = match self {
+            Self::Anybody => false,
+            Self::Local => true,
+            Self::Token(AcceptedToken { role, .. }) | Self::Application(role) => role.includes(Role::Read),
+        };
+        if may_read { Audience::Trusted } else { Audience::Public }
+    }
 }
 
 impl fmt::Display for ClientIdentity {
@@ -28,8 +41,8 @@ impl fmt::Display for ClientIdentity {
         match self {
             Self::Anybody => f.write_str("anybody"),
             Self::Local => f.write_str("local"),
-            Self::Application => f.write_str("application"),
-            Self::Token(nth) => write!(f, "token {}", nth + 1),
+            Self::Application(_) => f.write_str("application"),
+            Self::Token(token) => write!(f, "token {}", token.nth + 1),
         }
     }
 }
@@ -49,7 +62,7 @@ pub(crate) fn client_ip(request: &Request) -> Option<IpAddr> {
 
 /// Handles a request, and writes an audit line if the request is an order.
 pub(crate) async fn handle_and_audit(
-    identity: ClientIdentity,
+    identity: &ClientIdentity,
     required: &[Role],
     request: Request,
     next: Next,
@@ -68,7 +81,7 @@ pub(crate) async fn handle_and_audit(
 
 /// Writes an audit line if an operator's command was rejected for its content.
 pub(crate) fn audit_denied(
-    identity: ClientIdentity,
+    identity: &ClientIdentity,
     required: &[Role],
     request: &Request,
     response: &Response,

@@ -1,30 +1,32 @@
 //! Decides whether a request may reach one of tumen's routes.
 //!
 //! # Problem
-//! A developer wants to use a new node without any setup, so a node without a token trusts its own machine. But not all that
-//! comes from that machine is its user's wish. A browser lets any web page send requests to `http://127.0.0.1`, and a proxy or a
-//! sidecar makes the whole network look local. A node with an authorize hook serves strangers on purpose.
+//! A developer wants to use a new node without any setup. But not all that comes from the node's machine is its user's wish.
+//! The machine may have other users, a browser lets any web page send requests to `http://127.0.0.1`, and a proxy or a sidecar
+//! makes the whole network look local. A node with an authorize hook serves strangers on purpose.
 //!
 //! # Example
-//! `DELETE /kv/a` arrives from 127.0.0.1, at the node's own port:
+//! A request arrives from 127.0.0.1, at the node's own port:
 //!
-//! | The node has | The request has | Result |
+//! | Configured | The request | Result |
 //! |---|---|---|
-//! | no token | `Host: localhost` | admitted, as `operate` |
-//! | no token | also `Origin: http://other.example` | 403 `foreign`: a page of another site has sent it |
-//! | no token | `Host: other.example` | 403 `foreign`: someone has pointed that name to this machine |
-//! | a hook, and no token | anything | 403 `forbidden`: the machine's proxy forwards everybody |
-//! | tokens | none, or a wrong one | 401, wherever it comes from |
-//! | tokens | that of the role `read` | 403 `wrong_role` |
+//! | nothing | `DELETE /kv/a` | admitted, because the program has declared `.kv()` |
+//! | nothing | the same, with `Origin: http://other.example` | 403 `foreign`: a page of another site has sent it |
+//! | nothing | the same, with `Host: other.example` | 403 `foreign`: someone has pointed that name to this machine |
+//! | nothing | `GET /state` | 401, unless it has the generated token |
+//! | a hook | `DELETE /kv/a` | 401, unless it has the generated token: the machine's proxy forwards everybody |
+//! | tokens | `DELETE /kv/a` without one | 401, wherever it comes from |
+//! | tokens | the same, with that of the role `read` | 403 `wrong_role` |
 //!
 //! # Rule
-//! The dashboard's files, `/health` and `/ready` are open. On the application's messages, events and lookups its hook decides, if
+//! The dashboard's files and [`OPEN_PATHS`] are open. On the application's messages, events and lookups its hook decides, if
 //! it has one (`browsers`). Each other request needs TLS if the node requires that, and one of its route's roles. The first of
 //! these gives it a role:
 //!
 //! 1. the middleware of the application's own server;
-//! 2. its token, if the node has tokens;
-//! 3. `operate`, if it certainly comes from a program on this machine.
+//! 2. its token;
+//! 3. the route, if no token is configured, the request certainly comes from a program on this machine, and the route
+//!    [is open to those](is_open_on_loopback). With `http_open`, all routes are.
 //!
 //! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each rejection is logged,
 //! within a limit.
@@ -40,12 +42,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::body::{Body, HttpBody};
 use axum::extract::{Extension, Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tumen_actors::log_limit::LogLimit;
@@ -55,19 +59,21 @@ pub(crate) use self::found_entities::AdmittedByHook;
 #[cfg(feature = "ws")]
 pub(crate) use self::socket_login::SocketLogin;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
+use super::audience::Audience;
 use super::audit_layer::{self, ClientIdentity, Encrypted};
-use super::role::{MayChange, required_roles};
+use super::role::{MayChange, is_open_on_loopback, required_roles};
 use crate::audit;
 use crate::http::HttpOptions;
 use crate::http::health::console::files::console_file;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::{content, parameters};
+use crate::node::security::secrets::AcceptedToken;
 use crate::node::security::token_role::Role;
 use crate::node::{Node, Secrets};
 use crate::text::BYTE_ORDER_MARK;
 
-/// Paths for load balancers and orchestrators, which have no token.
-const OPEN_PATHS: [&str; 2] = ["/health", "/ready"];
+/// Paths for load balancers, orchestrators and joining nodes, which send no token.
+const OPEN_PATHS: [&str; 3] = ["/health", "/ready", "/cluster/address"];
 
 /// Headers by which proxies and the sidecars of meshes mark a request that they forward.
 const FORWARDING_HEADERS: [&str; 8] = [
@@ -99,7 +105,7 @@ pub(crate) struct Guard {
 /// The port at which requests arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Port {
-    /// The node's own. It listens only on this machine if the node has no token.
+    /// The node's own. It listens only on this machine if no token is configured.
     Node { requires_https: bool },
     /// That of the application's server, which may listen on any address.
     Application {
@@ -111,13 +117,6 @@ enum Port {
 impl Guard {
     /// Creates the guard of a node's own port.
     pub(crate) fn of(node: &Node, options: Arc<HttpOptions>) -> Self {
-        let has_hook = options.access.hook.is_some();
-        if has_hook && node.secrets().tokens(Role::Operate).is_none() {
-            tracing::warn!(
-                "node has an authorize hook but no HTTP token; set one to use the tumen command, the dashboard and metrics"
-            );
-        }
-
         let port = Port::Node { requires_https: node.config().requires_https() };
         Self::new(node.secrets().clone(), port).with_options(options)
     }
@@ -152,10 +151,35 @@ impl Guard {
         Self { options, has_hook, ..self }
     }
 
-    /// Returns whether a token permits a request that the hook has not admitted.
-    fn overrides_hook(&self, request: &mut Request, required: &[Role]) -> bool {
+    /// Returns the client if a token permits a request that the hook has not admitted.
+    fn overrides_hook(&self, request: &mut Request, required: &[Role]) -> Option<ClientIdentity> {
         let guard = Self { wrong_tokens: Arc::clone(&self.wrong_under_hook), ..self.clone() };
-        guard.authorize(request, required).is_ok()
+        guard.authorize(request, required).ok()
+    }
+
+    /// Returns the audience of the application's routes that need no role.
+    pub(crate) const fn own_audience(&self) -> Audience {
+        if self.secrets.is_open() && !self.has_hook { Audience::Trusted } else { Audience::Public }
+    }
+
+    /// Breaks off a streamed response when the client's token is revoked.
+    pub(crate) fn until_revoked(&self, client: ClientIdentity, response: Response) -> Response {
+        let ClientIdentity::Token(token) = client else { return response };
+        if response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        let revoked = Box::pin(self.secrets.clone().revoked(token));
+        response.map(|body| {
+            let allowed = body.into_data_stream().take_until(revoked);
+            Body::from_stream(stream::unfold(allowed, |mut allowed| async move {
+                let Some(chunk) = allowed.next().await else {
+                    // A regular end would let an export pass for complete.
+                    allowed.take_result()?;
+                    return Some((Err(axum::Error::new("the token was revoked")), allowed));
+                };
+                Some((chunk, allowed))
+            }))
+        })
     }
 
     /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns any
@@ -172,7 +196,7 @@ impl Guard {
 
         if let Err(rejection) = content::check(request) {
             let response = rejection.into_response();
-            audit_layer::audit_denied(client, required, request, &response);
+            audit_layer::audit_denied(&client, required, request, &response);
             return Err(Box::new(response));
         }
         Ok(client)
@@ -181,7 +205,9 @@ impl Guard {
     /// Checks that the request has one of the required roles, and returns the client's identity.
     fn authorize(&self, request: &mut Request, required: &[Role]) -> Result<ClientIdentity, ErrorResponse> {
         if OPEN_PATHS.contains(&request.uri().path()) {
-            return Ok(ClientIdentity::Anybody);
+            // Only a trusted client learns why the node isn't ready.
+            let client = self.check_tls(request).and_then(|()| self.identify(request));
+            return Ok(client.map_or(ClientIdentity::Anybody, |(_, client)| client));
         }
         self.check_tls(request)?;
         let (role, identity) = self.identify(request)?;
@@ -206,32 +232,61 @@ impl Guard {
     fn identify(&self, request: &Request) -> Result<(Role, ClientIdentity), ErrorResponse> {
         let is_in_own_server = matches!(self.port, Port::Application { .. });
         if is_in_own_server && let Some(role) = request.extensions().get::<Role>() {
-            return Ok((*role, ClientIdentity::Application));
+            return Ok((*role, ClientIdentity::Application(*role)));
         }
-        if self.secrets.tokens(Role::Operate).is_some() {
-            return self.find_token(request).map(|(role, nth)| (role, ClientIdentity::Token(nth)));
+        let token = if self.secrets.has_configured_token() {
+            Some(self.find_token(request)?)
+        } else {
+            self.find_generated(request)
+        };
+        if let Some(token) = token {
+            return Ok((token.role, ClientIdentity::Token(token)));
         }
 
         if self.has_hook {
-            let reason = "a node with an authorize hook requires an HTTP token for this route, and has none; start it with \
-                TUMEN_HTTP_TOKEN or Builder::http_token";
-            return Err(forbidden("forbidden", reason));
+            return Err(self.needs_token("a node with an authorize hook"));
         }
         if self.port == (Port::Application { is_deployed: true }) {
-            let reason = "a node that other machines can join requires an HTTP token for this route, and has none; start it with \
-                TUMEN_HTTP_TOKEN or Builder::http_token";
-            return Err(forbidden("forbidden", reason));
+            return Err(self.needs_token("a node that other machines can join"));
         }
         if is_in_own_server && !is_direct_and_local(request) {
-            let reason = "a node without an HTTP token answers only clients on its machine, without a proxy; set a token, or let the \
+            let reason = "without an HTTP token, a node answers only clients on its machine, without a proxy; send a token, or let the \
                 server pass the client's address with into_make_service_with_connect_info::<SocketAddr>()";
             return Err(forbidden("foreign", reason));
         }
         if is_foreign(request.headers()) {
-            let reason = "a node without an HTTP token accepts only requests for localhost or an IP address, and none from other web pages";
+            let reason = "without an HTTP token, a node accepts only requests for localhost or an IP address, and none from other web pages";
             return Err(forbidden("foreign", reason));
         }
-        Ok((Role::Operate, ClientIdentity::Local))
+        if self.secrets.is_open() {
+            return Ok((Role::Operate, ClientIdentity::Local));
+        }
+        if is_open_on_loopback(request.method(), request.uri().path()) {
+            return Ok((Role::Write, ClientIdentity::Anybody));
+        }
+        Err(self.needs_token("this node"))
+    }
+
+    /// Returns the rejection of a node without a configured token. It doesn't name the user's home, because a stranger may read it.
+    fn needs_token(&self, subject: &str) -> ErrorResponse {
+        let reason = format!("{subject} requires an HTTP token for this route");
+        if self.secrets.tokens(Role::Operate).is_none() {
+            let reason =
+                format!("{reason}, and has none; start it with TUMEN_HTTP_TOKEN or Builder::http_token");
+            return forbidden("forbidden", &reason);
+        }
+        let reason = format!(
+            "{reason}; send the header Authorization: Bearer TOKEN, with the contents of ~/.local/state/tumen/token of the \
+             node's user, or of $XDG_STATE_HOME/tumen/token if that variable is set"
+        );
+        ErrorResponse::new(StatusCode::UNAUTHORIZED, "unauthorized", reason)
+    }
+
+    /// A generated token is too long to be guessed, so wrong ones aren't counted.
+    fn find_generated(&self, request: &Request) -> Option<AcceptedToken> {
+        let headers = request.headers();
+        let presented = presented_token(headers).or_else(|| web_sockets::presented_token(headers))?;
+        self.find_accepted(|token| presented.ct_eq(token).into())
     }
 
     pub(crate) fn check_tls(&self, request: &Request) -> Result<(), ErrorResponse> {
@@ -242,9 +297,9 @@ impl Guard {
         Ok(())
     }
 
-    /// Returns the role and the index of the presented token. The comparison takes constant time, so it does not reveal a
+    /// Returns the presented token. The comparison takes constant time, so it does not reveal a
     /// partly correct token.
-    fn find_token(&self, request: &Request) -> Result<(Role, usize), ErrorResponse> {
+    fn find_token(&self, request: &Request) -> Result<AcceptedToken, ErrorResponse> {
         let reason = "this node requires an HTTP token; send the header Authorization: Bearer TOKEN";
         let unauthorized = || ErrorResponse::new(StatusCode::UNAUTHORIZED, "unauthorized", reason);
         let headers = request.headers();
@@ -279,14 +334,14 @@ impl Guard {
         !self.has_hook || self.find_accepted(|token| token.len() == presented.len()).is_some()
     }
 
-    /// Returns the role and the index of the first of the node's tokens that matches.
-    fn find_accepted(&self, matches: impl Fn(&[u8]) -> bool) -> Option<(Role, usize)> {
+    /// Returns the first of the node's tokens that matches.
+    fn find_accepted(&self, matches: impl Fn(&[u8]) -> bool) -> Option<AcceptedToken> {
         [Role::Operate, Role::Write, Role::Read, Role::Client].into_iter().find_map(|role| {
             let tokens = self.secrets.tokens(role)?;
             let nth = tokens
                 .accepted()
                 .position(|token| matches(without_byte_order_mark(token.trim().as_bytes())))?;
-            Some((role, nth))
+            Some(AcceptedToken { role, tokens, nth })
         })
     }
 
@@ -335,10 +390,12 @@ pub(crate) async fn guard(
         && let Err(rejection) = Box::pin(parameters::check_unused_body(&mut request, operation)).await
     {
         let response = rejection.into_response();
-        audit_layer::audit_denied(client, required, &request, &response);
+        audit_layer::audit_denied(&client, required, &request, &response);
         return response;
     }
-    audit_layer::handle_and_audit(client, required, request, next).await
+    let response =
+        client.audience().scope(audit_layer::handle_and_audit(&client, required, request, next)).await;
+    guard.until_revoked(client, response)
 }
 
 /// Middleware for the routes of the application that need a role.
@@ -353,14 +410,19 @@ pub(crate) async fn require_role(
         Err(rejection) => return guard.reject(&request, rejection),
     };
     if !request.method().is_safe() {
-        return audit_layer::handle_and_audit(client, &[role], request, next).await;
+        let response =
+            client.audience().scope(audit_layer::handle_and_audit(&client, &[role], request, next)).await;
+        return guard.until_revoked(client, response);
     }
+
     let offers_token = web_sockets::presented_token(request.headers()).is_some();
-    let mut response = next.run(request).await;
+    // A WebSocket outlives its response.
+    request.extensions_mut().insert(client.clone());
+    let mut response = client.audience().scope(next.run(request)).await;
     if offers_token {
         web_sockets::select_protocol(&mut response);
     }
-    response
+    guard.until_revoked(client, response)
 }
 
 fn forbidden(code: &str, message: &str) -> ErrorResponse {
@@ -411,7 +473,6 @@ fn is_address(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
     use axum::http::HeaderName;
 
     use super::*;

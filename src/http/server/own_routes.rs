@@ -114,9 +114,10 @@ async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -
     if shared.node.handing_over().is_cancelled() && is_web_socket(request.headers()) {
         return ErrorResponse::from(Error::Stopped).into_response();
     }
+    let audience = shared.guard.own_audience();
     request.extensions_mut().insert(shared.node);
     request.extensions_mut().insert(shared.guard);
-    let mut response = changes::of_future(next.run(request)).await;
+    let mut response = audience.scope(changes::of_future(next.run(request))).await;
     if !is_event_stream(response.headers().get(CONTENT_TYPE)) {
         return response;
     }
@@ -151,6 +152,9 @@ impl<S: Sync> FromRequestParts<S> for Node {
 /// own routes, with one exception: `changed` is `null` instead of `false`, because your route may have
 /// changed something before the error occurred. `changed` stays `false` only for a rejection, and only if the
 /// route has made no call or cast that may have changed something.
+///
+/// The text of a failure goes only to clients with the role `read` or a higher one. Others get an id, under which the node
+/// logs the text.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         ErrorResponse::of_future(self).into_response()

@@ -43,7 +43,11 @@ impl Shortcut {
         let begun = Instant::now();
         let required = required_roles(request.method(), request.uri(), &self.app.node.json().routes);
         let response = match self.guard.admit(&mut request, required) {
-            Ok(_) => calls::answer(&self.app, request).await.into_response(),
+            Ok(client) => {
+                let handling = async { calls::answer(&self.app, request).await.into_response() };
+                let response = client.audience().scope(handling).await;
+                self.guard.until_revoked(client, response)
+            }
             Err(rejection) => *rejection,
         };
         measuring::record(&self.app.durations, &response, begun);

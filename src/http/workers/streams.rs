@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::http::app::AppState;
 use crate::http::health::events::event_stream;
 use crate::http::requests::error_response::ErrorResponse;
+use crate::http::security::audience::Audience;
 use crate::json::JsonRoute;
 use crate::message::decode;
 use crate::node::Node;
@@ -63,14 +64,16 @@ impl StreamSlot {
         let items = ReplyStream::claim(&self.node, ticket, route.write_reply);
         let opening = stream::iter([Ok(Bytes::from(self.opening))]);
 
-        let events = stream::unfold(Some((items, 1_u64, self)), |next| async move {
+        // The body is sent after the handler has returned.
+        let audience = Audience::current();
+        let events = stream::unfold(Some((items, 1_u64, self)), move |next| async move {
             let (mut items, number, slot) = next?;
             Some(match items.next().await {
                 Some(Ok(json)) => {
                     let item = Event::default().data(String::from_utf8_lossy(&json)).id(number.to_string());
                     (item, Some((items, number + 1, slot)))
                 }
-                Some(Err(err)) => (failed(err.into()), None),
+                Some(Err(err)) => (failed(err.into(), audience), None),
                 None => (Event::default().event("end").data("{}").id(CLOSED), None),
             })
         });
@@ -97,9 +100,9 @@ pub(crate) fn respond_to_reconnect(headers: &HeaderMap) -> Option<Response> {
 
 /// Returns a stream that has only its last event.
 pub(crate) fn only_failure(error: ErrorResponse) -> Response {
-    event_stream(stream::iter([Ok(failed(error))]))
+    event_stream(stream::iter([Ok(failed(error, Audience::current()))]))
 }
 
-fn failed(error: ErrorResponse) -> Event {
-    Event::default().event("failed").data(format!("{{\"error\":{}}}", error.into_json())).id(CLOSED)
+fn failed(error: ErrorResponse, audience: Audience) -> Event {
+    Event::default().event("failed").data(format!("{{\"error\":{}}}", error.into_json(audience))).id(CLOSED)
 }

@@ -1,8 +1,9 @@
 //! Finds cluster ports through the HTTP interfaces of other nodes. It sends requests to all known interfaces concurrently.
+//! They contain no token, because anything may listen there.
 //!
 //! ```text
-//!  look ─▶ each interface without a request under way ─▶ its list of nodes, or an error
-//!    └─ first response and 250 ms more, or all responses ─▶ the latest lists of all interfaces
+//!  look ─▶ each interface without a request under way ─▶ its cluster port, or an error
+//!    └─ first response and 250 ms more, or all responses ─▶ the latest ports of all interfaces
 //! ```
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tumen_actors::clock::Clock;
@@ -26,8 +28,8 @@ use ureq::http::{Response, StatusCode};
 use crate::config::{Address, Config, Value};
 use crate::https;
 use crate::node::security::secrets::Secrets;
-use crate::node::security::token_role::Role;
-use crate::reports::cluster::Cluster;
+
+use crate::reports::cluster::{Cluster, ClusterAddress};
 use crate::reports::error::ErrorBody;
 
 /// Timeout for the lookup of an interface's name. Resolvers repeat a lost query after 5 s.
@@ -61,6 +63,8 @@ struct RequestContext {
     scheme: &'static str,
     secrets: Secrets,
     cluster: ClusterName,
+    /// The distance from this node's HTTP port to its cluster port.
+    port_distance: Option<u16>,
     slots: Arc<Semaphore>,
     clock: Clock,
 }
@@ -94,6 +98,11 @@ impl HttpDiscovery {
             scheme: config.http_scheme(),
             secrets: secrets.clone(),
             cluster: config.cluster.clone(),
+            port_distance: config
+                .http
+                .address()
+                .map(|http| config.listen.0.port.wrapping_sub(http.port))
+                .filter(|distance| *distance != 0),
             slots: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
             clock: Clock::system(),
         };
@@ -185,13 +194,7 @@ impl HttpInterface {
 }
 
 impl RequestContext {
-    /// Returns the tokens to present, in order. While a token is being replaced, another node may know only one of them.
-    fn tokens(&self) -> Vec<String> {
-        let token = self.secrets.tokens(Role::Operate);
-        token.iter().flat_map(|token| token.accepted()).map(|token| format!("Bearer {token}")).collect()
-    }
-
-    fn get(&self, interface: &Address, token: Option<String>) -> Result<Response<ureq::Body>, String> {
+    fn get(&self, interface: &Address, path: &str) -> Result<Response<ureq::Body>, String> {
         // Each request trusts the authorities of the last reload.
         let credentials = self.secrets.tls().map(|tls| tls.credentials());
         let agent = Agent::config_builder()
@@ -206,10 +209,7 @@ impl RequestContext {
             .timeout_recv_body(Some(RESPONSE_WITHIN))
             .tls_config(https::trusting(credentials.as_ref().map_or(&[], |it| &it.authorities)))
             .build();
-        let mut request = Agent::new_with_config(agent).get(format!("{}://{interface}/cluster", self.scheme));
-        if let Some(token) = token {
-            request = request.header("authorization", token);
-        }
+        let request = Agent::new_with_config(agent).get(format!("{}://{interface}{path}", self.scheme));
         request.call().map_err(|err| describe_error(&err))
     }
 
@@ -218,34 +218,34 @@ impl RequestContext {
     /// # Errors
     /// The reason of the failure, as part of a sentence.
     fn request_addresses(&self, interface: &Address) -> Result<Vec<String>, String> {
-        let mut tokens = self.tokens().into_iter();
-        let mut response = self.get(interface, tokens.next())?;
-        for token in tokens {
-            if response.status() != StatusCode::UNAUTHORIZED {
-                break;
+        let response = self.get(interface, "/cluster/address")?;
+        let (there, mut addresses) = match response.status() {
+            // A node of 0.1.14 shows its port only for a token, so assume that its ports are arranged like this node's.
+            StatusCode::UNAUTHORIZED => {
+                let distance = self
+                    .port_distance
+                    .ok_or("the node runs 0.1.14 and requires a token, add its cluster port to --join")?;
+                return Ok(vec![
+                    Address::new(interface.host.clone(), interface.port.wrapping_add(distance)).to_string(),
+                ]);
             }
-            response = self.get(interface, Some(token))?;
-        }
-        if !response.status().is_success() {
-            return Err(describe_rejection(&mut response));
-        }
+            StatusCode::NOT_FOUND => {
+                let cluster: Cluster = read_json(self.get(interface, "/cluster")?)?;
+                (cluster.name, cluster.nodes.into_iter().map(|node| node.address).collect())
+            }
+            _ => {
+                let ClusterAddress { name, address } = read_json(response)?;
+                (name, vec![address])
+            }
+        };
 
-        let cluster: Cluster = response
-            .body_mut()
-            .with_config()
-            .limit(RESPONSE_LEN_MAX)
-            .read_json()
-            .map_err(|_| "the process at this address is not a tumen node".to_owned())?;
-
-        if cluster.name != self.cluster.as_str() {
-            let there = cluster.name;
+        if there != self.cluster.as_str() {
             let here = &self.cluster;
             return Err(format!(
                 "the node belongs to cluster {there} and this node to {here}, check --cluster and the address"
             ));
         }
 
-        let mut addresses: Vec<String> = cluster.nodes.into_iter().map(|node| node.address).collect();
         addresses.extend(shared_name(interface, &addresses));
         Ok(addresses)
     }
@@ -265,12 +265,18 @@ fn shared_name(interface: &Address, nodes: &[String]) -> Option<String> {
     Some(format!("{}:{}", interface.host, node.port()))
 }
 
+fn read_json<T: DeserializeOwned>(mut response: Response<ureq::Body>) -> Result<T, String> {
+    if !response.status().is_success() {
+        return Err(describe_rejection(&mut response));
+    }
+    let body = response.body_mut().with_config().limit(RESPONSE_LEN_MAX).read_json();
+    body.map_err(|_| "the process at this address is not a tumen node".to_owned())
+}
+
 /// Describes an error response.
 fn describe_rejection(response: &mut Response<ureq::Body>) -> String {
     let status = response.status();
-    if status == StatusCode::UNAUTHORIZED {
-        return "the node requires an HTTP token, set the same --http-token-file on this node".to_owned();
-    }
+
     match response.body_mut().with_config().limit(RESPONSE_LEN_MAX).read_json::<ErrorBody>() {
         Ok(body) => format!("the node rejected the request, {}", body.error.message),
         Err(_) => format!("the process at this address is not a tumen node, HTTP status {status}"),

@@ -8,11 +8,12 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use tokio::sync::watch;
 use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{Cookie, Cookies};
 
 use super::token_role::Role;
-use crate::config::{Config, ConfigErrors, FileSecrets, Reading, Secret};
+use crate::config::{Config, ConfigErrors, FileSecrets, GeneratedSecret, Reading, Secret};
 
 /// The secrets that a node accepts at present. Clones share them.
 #[derive(Clone, Debug)]
@@ -20,6 +21,21 @@ pub(crate) struct Secrets {
     cookies: Cookies,
     tokens: Arc<[ArcSwapOption<Secret>; 4]>,
     tls: Option<Tls>,
+    /// False if the token of the role `operate` is a generated one, or missing.
+    has_configured_token: bool,
+    /// True if programs on this machine need no token.
+    is_open: bool,
+    reloads: watch::Sender<()>,
+}
+
+/// One of the node's tokens that a client has presented.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AcceptedToken {
+    pub(crate) role: Role,
+    /// The role's tokens at that time.
+    pub(crate) tokens: Arc<Secret>,
+    /// The token's position among them, from 0.
+    pub(crate) nth: usize,
 }
 
 /// Result of [`Admin::reload_secrets`](crate::Admin::reload_secrets).
@@ -35,22 +51,41 @@ pub struct SecretsReloaded {
 }
 
 impl Secrets {
-    pub(crate) fn new(config: &Config) -> Result<Self, ConfigErrors> {
+    /// A simulated node generates no secrets, because it touches no file and has no port.
+    pub(crate) fn new(config: &Config, is_simulated: bool) -> Result<Self, ConfigErrors> {
         let (FileSecrets { mut tokens, tls, notes, .. }, warnings) = config.read_secrets(Reading::Start)?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         notes.iter().for_each(|note| tracing::warn!("{note}"));
-        tokens[Role::Operate as usize].clone_from(&config.http_token);
+        let generated_token = || (!is_simulated).then(|| GeneratedSecret::Token.obtain());
+        tokens[Role::Operate as usize] = config.http_token.clone().or_else(generated_token);
+        let cookies = match &config.cookie {
+            Some(cookie) => Cookies::new(cookies(cookie)),
+            None if is_simulated => Cookie::none().into(),
+            None => Cookies::generated(cookies(&GeneratedSecret::Cookie.obtain())),
+        };
+
         Ok(Self {
-            cookies: Cookies::new(config.cookie.as_ref().map(cookies).unwrap_or_default()),
+            cookies,
             tokens: Arc::new(tokens.map(ArcSwapOption::from_pointee)),
             tls: tls.map(|credentials| Tls::new(config.tls_mode, credentials)),
+            has_configured_token: config.http_token.is_some(),
+            is_open: config.http_token.is_none() && (config.http_open || is_simulated),
+            reloads: watch::Sender::default(),
         })
     }
 
     #[cfg(test)]
     pub(crate) fn with_token(token: Option<Secret>) -> Self {
+        let has_configured_token = token.is_some();
         let tokens = Arc::new([None, None, None, token].map(ArcSwapOption::from_pointee));
-        Self { cookies: Cookie::none().into(), tokens, tls: None }
+        Self {
+            cookies: Cookie::none().into(),
+            tokens,
+            tls: None,
+            has_configured_token,
+            is_open: !has_configured_token,
+            reloads: watch::Sender::default(),
+        }
     }
 
     /// Replaces the secrets that come from files.
@@ -71,6 +106,7 @@ impl Secrets {
         if let Some((present, credentials)) = self.tls.as_ref().zip(tls) {
             changed |= present.replace(credentials);
         }
+        self.reloads.send_replace(());
         SecretsReloaded { cookies: cookies_count, http_tokens, changed }
     }
 
@@ -82,9 +118,26 @@ impl Secrets {
         self.cookies.clone()
     }
 
-    /// Returns the HTTP tokens of a role. This node presents those of [`Role::Operate`] to others.
+    /// Returns the HTTP tokens of a role.
     pub(crate) fn tokens(&self, role: Role) -> Option<Arc<Secret>> {
         self.tokens[role as usize].load_full()
+    }
+
+    pub(crate) const fn has_configured_token(&self) -> bool {
+        self.has_configured_token
+    }
+
+    pub(crate) const fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Waits until a reload has taken the token away from its role.
+    pub(crate) async fn revoked(self, token: AcceptedToken) {
+        let presented = token.tokens.accepted().nth(token.nth);
+        let is_revoked =
+            || self.tokens(token.role).is_none_or(|now| now.accepted().all(|it| Some(it) != presented));
+        // This sender is alive, so the wait can't fail.
+        drop(self.reloads.subscribe().wait_for(|()| is_revoked()).await);
     }
 }
 

@@ -456,6 +456,40 @@ async fn a_former_copy_without_a_place_waits_for_the_operator() {
         assert_eq!(http(&cluster, pod, &request, &[], "").await.0, status, "{place}");
     }
     sleep(2 * WINDOW).await;
-    assert_eq!(arbiter.places[4].record(), fourth);
+    assert!(arbiter.places[4].record().unwrap().ends_with(&fourth.unwrap()));
     assert_eq!(reason(&cluster, pod, "arbiter_copy_behind"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sealed_copy_survives_the_rotation_of_the_cookie_and_no_other_cookie_touches_it() {
+    let store = Watched::default();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let use_cookies = |cookies: &str| std::fs::write(file.path(), cookies).unwrap();
+    use_cookies("the-previous-cookie");
+    let (record, path) = (store.at(RECORD), file.path().to_owned());
+    let with_cookies = move |node| setup(node).own_arbiter(record.clone()).cookie_file(&path);
+    let cluster = TestCluster::new(1).seed(1).fleet().start(with_cookies).await;
+    let values = fill(&cluster, 8).await;
+    sleep(3 * WINDOW).await;
+    let texts = || store.places[..RECORD].iter().filter_map(TestArbiter::record).collect::<Vec<_>>();
+    assert!(!store.is_whole() && texts().iter().all(|text| text.contains(" sealed:")));
+
+    // Even a rotation without an overlap, and without a later change, leaves the copy readable.
+    use_cookies("the-cookie-of-today");
+    cluster.node(0).admin().reload_secrets().await.unwrap();
+    sleep(2 * SECOND).await;
+    cluster.kill_all().await;
+
+    let sealed = texts();
+    use_cookies("the-previous-cookie");
+    let stranger = cluster.add_node().await;
+    sleep(3 * WINDOW).await;
+    assert!(format!("{:?}", cluster.node(stranger).health().reasons).to_lowercase().contains("cookie"));
+    assert_eq!(texts(), sealed);
+    cluster.kill_all().await;
+
+    use_cookies("the-cookie-of-tomorrow\nthe-cookie-of-today");
+    let pod = cluster.add_node().await;
+    sleep(3 * WINDOW).await;
+    assert_eq!(cluster.node(pod).get_meta::<String>("key-7").unwrap().as_ref(), values.last());
 }

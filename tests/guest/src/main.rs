@@ -66,6 +66,7 @@ async fn start() -> Result<Node> {
     let node = Node::builder("guest", "node-1")
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
+        .set("http_open", "true")
         .data_dir("data")
         .partitions(4)
         .mode(Mode::Sync)

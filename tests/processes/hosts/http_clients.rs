@@ -102,6 +102,7 @@ fn only_clients_that_vanish_or_read_nothing_are_closed() {
         .memory_only(true)
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
+        .set("http_open", "true")
         .routes(routes);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(builder.start()).unwrap();

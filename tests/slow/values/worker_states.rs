@@ -38,8 +38,8 @@ fn setup(node: tumen::Builder) -> tumen::Builder {
 }
 
 fn report(cluster: &TestCluster) -> Option<String> {
-    let reasons = cluster.node(0).health().reasons;
-    reasons.into_iter().find(|reason| reason.code() == "snapshots_failing").map(|reason| reason.to_string())
+    let health = cluster.node(0).health();
+    health.reasons.iter().find(|reason| reason.code() == "snapshots_failing").map(ToString::to_string)
 }
 
 async fn keeps_rows(cluster: TestCluster) {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::arbiter::{ArbiterConcern, CopyProblem, CopyStatus, has_outsiders};
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
@@ -28,7 +29,7 @@ pub(super) use self::ending::store_late_changes;
 pub(super) use self::preserving::{histories, preserve_own_data};
 pub(super) use self::restoring::{adopt_copy, describe_copy_in_claim, must_wait_for_restore, read_copy};
 use super::{collect_facts, swap};
-use crate::cluster::arbiter::CopyStore;
+
 use crate::node::arbiter::cluster_copy::{
     ArbiterCopyProgress, CopyClient, CopyFailure, Form, Overwrite, Store, Stored,
 };
@@ -75,7 +76,8 @@ pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitratio
         .lifecycle
         .spawn_until_stopping(restoring::restore_directories(Arc::clone(parts), Arc::clone(arbitration)));
     if let Some(user) = arbitration.unwanted_copy.lock().take() {
-        parts.lifecycle.spawn_until_stopping(erase(Arc::clone(parts), user, arbitration.window));
+        let store = Store::new(user, arbitration.window, arbitration.cookies.clone());
+        parts.lifecycle.spawn_until_stopping(erase(Arc::clone(parts), store, arbitration.window));
     }
 }
 
@@ -92,6 +94,8 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
         maintenance_timer::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
         let Some(lineage) = renewed_lineage(&parts) else {
             local_copy = None;
+            copy_client.store.forget_seal();
+
             stored_at = parts.clock.now();
             // During an outage no other node writes the copy, so its age keeps rising here.
             if parts.runtime.lease_guard.is_open() {
@@ -99,6 +103,8 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
             }
             continue;
         };
+
+        seal(&parts, copy_client).await;
 
         // The check also finds a dead connection before a change needs it.
         if let Some(last) = &stored
@@ -152,9 +158,17 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
     }
 }
 
+/// Seals the copy once the cluster can't go back to 0.1.14, which couldn't open it.
+async fn seal(parts: &NodeParts, copy_client: &CopyClient) {
+    if parts.view.snapshots.newest().is_some_and(|it| it.is_at(Release::V0_2_0))
+        && let Err(err) = copy_client.store.seal().await
+    {
+        tracing::debug!(why = %err, "copy of the children not sealed for the present cookies, retrying");
+    }
+}
+
 /// Empties the store once all members have the copy turned off. Nothing would restore that copy, and it may contain secrets.
-async fn erase(parts: Arc<Opaque<NodeParts>>, user: CopyStore, window: Duration) {
-    let store = Store::new(user, window);
+async fn erase(parts: Arc<Opaque<NodeParts>>, store: Store, window: Duration) {
     let mut windows = 1;
     loop {
         maintenance_timer::pause(window * windows).await;
@@ -245,6 +259,9 @@ async fn store_copy(
         return Err(CopyFailure::Incomplete);
     }
 
+    if outlook != Outlook::Continues {
+        seal(parts, copy_client).await;
+    }
     let mut fetched = copy_client.store.read().await?;
     let (mut next, is_news, reason) = match fetched.copy.take_if(|it| it.holder == local_copy.holder) {
         Some(mut stored) => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
+use super::seal::Seal;
 use super::text::{Link, id_of};
 use crate::cluster::arbiter::{Answer, Arbiter, PART_SLOTS, Record};
 use crate::maintenance_timer;
@@ -25,7 +26,9 @@ pub(crate) enum CopyFailure {
     Panicked,
     #[error("it has {len} bytes, and the arbiter's limit is {len_max}")]
     TooLarge { len: usize, len_max: usize },
-    #[error("it is damaged, or a later version of tumen wrote it; `tumen cluster found` begins without it")]
+    #[error(
+        "it is damaged, sealed with another cookie, or a later version of tumen wrote it; `tumen cluster found` begins without it"
+    )]
     Unreadable,
     #[error("another node has written it")]
     Outrun,
@@ -59,13 +62,14 @@ pub(crate) enum Overwrite {
 pub(super) struct Slots {
     records: Vec<Box<dyn Arbiter>>,
     window: Duration,
-    /// The text that was last read from each place, or written to it.
+    pub(super) seal: Seal,
+    /// The text that was last read from each place, or written to it. It is not sealed.
     cache: Mutex<[Option<Arc<str>>; PART_SLOTS + 1]>,
 }
 
 impl Slots {
-    pub(super) fn new(records: Vec<Box<dyn Arbiter>>, window: Duration) -> Self {
-        Self { records, window, cache: Mutex::default() }
+    pub(super) fn new(records: Vec<Box<dyn Arbiter>>, window: Duration, seal: Seal) -> Self {
+        Self { records, window, seal, cache: Mutex::default() }
     }
 
     /// Returns the places for parts. A user's own store may have none.
@@ -111,7 +115,8 @@ impl Slots {
         text: &str,
         reason: Overwrite,
     ) -> Result<(), CopyFailure> {
-        let swap = async { self.records[place].compare_and_swap(version, text).await };
+        let sealed = self.seal.close(text);
+        let swap = async { self.records[place].compare_and_swap(version, &sealed).await };
         if !ask(self.window, Box::pin(swap)).await? {
             return Err(CopyFailure::Outrun);
         }
@@ -137,7 +142,7 @@ impl Slots {
         let Some(found) = ask(self.window, Box::pin(async { record.read().await })).await? else {
             return Ok(None);
         };
-        let text = Arc::from(found.text);
+        let text = Arc::from(self.seal.open(&found.text));
         self.cache.lock()[place] = Some(Arc::clone(&text));
         Ok(Some((found.version, text)))
     }

@@ -18,9 +18,11 @@ use tokio::time::Instant;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 use tumen_core::time::UnixMillis;
 
+use super::seal::Seal;
 use super::slots::{CopyFailure, HEAD, Overwrite, Slots};
 use super::text::{self, Draft, Header, Link, PLAIN_LEN_MAX, Writes, id_of};
 use crate::cluster::arbiter::CopyStore;
+use crate::transport::{Cookie, Cookies};
 use crate::{clock, codec, task};
 
 /// A copy up to this many bytes is always written whole.
@@ -87,15 +89,18 @@ pub(crate) struct Store {
     window: Duration,
     /// The last error for a part, with its time.
     rejection: Mutex<Option<(Instant, String)>>,
+    /// The cookies for which this node has sealed all texts.
+    sealed_for: Mutex<Vec<Cookie>>,
 }
 
 impl Store {
-    pub(crate) fn new(user: CopyStore, window: Duration) -> Self {
+    pub(crate) fn new(user: CopyStore, window: Duration, cookies: Cookies) -> Self {
         Self {
-            places: Slots::new(user.records, window),
+            places: Slots::new(user.records, window, Seal::new(cookies)),
             len_max: user.len_max,
             window,
             rejection: Mutex::new(None),
+            sealed_for: Mutex::default(),
         }
     }
 
@@ -135,6 +140,31 @@ impl Store {
             has_all &= self.id_at(*place).await.inspect_err(|err| self.note_rejection(err))? == Some(*id);
         }
         Ok(has_all)
+    }
+
+    /// Seals all texts from now on. Stored ones are written again whenever this node's cookies have changed, so that they
+    /// outlive the previous cookie. Their ids and contents stay, so at worst another writer has to retry.
+    pub(crate) async fn seal(&self) -> Result<(), CopyFailure> {
+        self.places.seal.begin();
+        let recipients = self.places.seal.recipients();
+        if *self.sealed_for.lock() == recipients {
+            return Ok(());
+        }
+
+        for place in std::iter::once(HEAD).chain(self.places.for_parts()) {
+            let Some((version, text)) = self.places.read(place).await? else { continue };
+            // A store may rely on never getting the same text twice.
+            if self.places.seal.close(&text) != *text {
+                self.places.overwrite(place, Some(&version), &text, Overwrite::Update).await?;
+            }
+        }
+        *self.sealed_for.lock() = recipients;
+        Ok(())
+    }
+
+    /// Makes the next [`Self::seal`] write all texts again, because another node may have written them.
+    pub(crate) fn forget_seal(&self) {
+        self.sealed_for.lock().clear();
     }
 
     /// Replaces the copy that was `fetched`. Only an update builds on that copy's parts.
@@ -181,7 +211,7 @@ impl Store {
         let fetched = Arc::clone(fetched);
         let copy = Arc::clone(copy);
         let id = clock::random_u64();
-        let len_max = self.len_max;
+        let len_max = self.len_max.saturating_sub(self.places.seal.overhead());
         let encoding = task::spawn_blocking(move || {
             let too_large =
                 || CopyFailure::TooLarge { len: codec::packed_len(&*copy), len_max: PLAIN_LEN_MAX };

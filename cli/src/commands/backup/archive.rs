@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 use tumen::__cli::shapes::MissingData;
 use tumen::__cli::text::{self, TextError};
 use tumen_actors::durable;
+use tumen_actors::private_files;
 
 use super::create::{bar, now_ms};
 use crate::commands::client::CliError;
@@ -215,7 +216,7 @@ impl NewArchive {
         reject_url(dir)?;
         let created_dir = !dir.exists();
         // The umask decides, because another user's program may upload the backup.
-        durable::create_dir_all(dir, 0o777).map_err(file_error(dir))?;
+        private_files::create_dir_all(dir).map_err(file_error(dir))?;
         if fs::read_dir(dir).map_err(file_error(dir))?.next().is_some() {
             let reason = if dir.join(MANIFEST).exists() || dir.join(INCOMPLETE).exists() {
                 "the directory already contains a backup; choose another one"
@@ -229,7 +230,7 @@ impl NewArchive {
 
     fn create(&self, name: &str) -> Result<(PathBuf, File), CliError> {
         let path = self.dir.join(name);
-        let file = File::create_new(&path).map_err(file_error(&path))?;
+        let file = private_files::create_new(&path).map_err(file_error(&path))?;
         self.written.lock().push(path.clone());
         Ok((path, file))
     }
@@ -248,7 +249,7 @@ impl NewArchive {
 
         // The names of the other files come first, so that no manifest lists a file that a power cut has taken.
         durable::sync(&self.dir).map_err(file_error(&self.dir))?;
-        durable::write(&path, 0o666, |to| {
+        durable::write(&path, 0o600, |to| {
             serde_json::to_writer_pretty(&mut *to, &Sealed { manifest, checksum })?;
             to.write_all(b"\n")
         })
@@ -304,7 +305,7 @@ impl NewFile {
     /// Creates a file without a name beside this one, for records that have to wait for their turn.
     pub(crate) fn spool(&self, number: u32) -> Result<Self, CliError> {
         let path = self.path.with_added_extension(format!("{number}.partial"));
-        let file = File::create_new(&path).map_err(file_error(&path))?;
+        let file = private_files::create_new(&path).map_err(file_error(&path))?;
         fs::remove_file(&path).map_err(file_error(&path))?;
         let state = NewFileState { file, hash: Sha256::new(), records: 0, bytes: 0 };
         Ok(Self { path, state: Mutex::new(state) })

@@ -147,7 +147,7 @@ fn write_file(export: &WithGaps<ClusterState>, path: &Path) -> Result<String, Cl
     let at = |err: io::Error| CliError::File { path: path.clone(), reason: err.to_string() };
 
     // The file is replaced only as a whole, so that an interrupted export leaves the old one intact.
-    tumen_actors::durable::write(&path, 0o666, |mut to| write(export, &mut to)).map_err(at)?;
+    tumen_actors::durable::write(&path, 0o600, |mut to| write(export, &mut to)).map_err(at)?;
 
     let state = &export.data;
     let changed = match state.kv.iter().filter(|kv| !kv.exact).count() {

@@ -80,7 +80,7 @@ pub(crate) fn run(CertsArgs { dir, command }: CertsArgs) -> ExitCode {
             let key = files.key.display();
             format!("created {cert} and {key}; keep the key off the nodes\nnext, for each node: tumen certs issue NAME --host HOST")
         }),
-        CertsCommand::Issue { name, host, days, force } => authority::issue(&dir, &[name], &host, days, force).map(|(files, expiry)| {
+        CertsCommand::Issue { name, host, days, force } => authority::issue(&dir, &name, &host, days, force).map(|(files, expiry)| {
             let [ca, cert, key] = [&files.ca, &files.cert, &files.key].map(|path| path.display());
             format!("{}; start the node with\n  --tls-ca-file {ca} --tls-cert-file {cert} --tls-key-file {key}", validity(&expiry))
         }),

@@ -237,6 +237,7 @@ mod tests {
                 states: states * MB,
                 logs: 0,
                 largest: 0,
+                workers: 0,
             };
             watch.budget(&usage, Level::Enough).level
         };

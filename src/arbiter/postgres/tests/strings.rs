@@ -6,6 +6,7 @@ use crate::arbiter::error::{OpenError, UrlError};
 use crate::arbiter::postgres::DatabaseUrl;
 use crate::arbiter::postgres::parameters::Parameters;
 use crate::arbiter::postgres::tls::{Authorities, Mode};
+use crate::arbiter::url::Location;
 
 /// Parses keywords, or a URL after its scheme. The home of the one who runs the tests does not count.
 pub(super) fn parse(text: &str, home: Option<&Path>) -> Result<DatabaseUrl, UrlError> {
@@ -41,7 +42,7 @@ fn each_form_names_its_servers() {
         ("host=a,b port = 1,2\tdbname='it\\'s a' host=c,d", "c:1,d:2/it's a"),
         (r"host=db dbname=a\ b user=''", "db:5432/a b"),
     ] {
-        assert_eq!(accept(text).show(), format!("postgres://{place}"), "{text}");
+        assert_eq!(accept(text).shown(), format!("postgres://{place}"), "{text}");
     }
 }
 
@@ -150,4 +151,19 @@ fn a_wrong_or_unsupported_variable_is_named() {
 
     let url = with_variables("", "PGSSLCRL=a PGSSLCRLDIR= PGSERVICE=a").unwrap();
     assert_eq!(url.variables.ignored, ["PGSSLCRL", "PGSERVICE"]);
+}
+
+#[test]
+fn a_parameter_behind_a_wrong_separator_is_never_shown() {
+    for text in [
+        "host=db;password=s3cret",
+        "host=db user=shop,password=s3cret",
+        "host=db dbname=shop&password=s3cret",
+        "postgres://db/shop;password=s3cret",
+        "postgres://db;password=s3cret/shop",
+        "postgres://db:5432;password=s3cret",
+    ] {
+        let error = crate::arbiter::ArbiterUrl::read(text).unwrap_err();
+        assert!(!error.contains("s3cret"), "{text}: {error}");
+    }
 }

@@ -28,6 +28,7 @@ use crate::http::entities::entity_events;
 use crate::http::requests::content;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::security::access::{Access, AccessRules, Target};
+use crate::http::security::audit_layer::ClientIdentity;
 use crate::http::security::role::MayChange;
 use crate::http::workers::streams;
 use crate::node::Node;
@@ -94,14 +95,14 @@ pub(super) async fn serve(
         // The origin is listed, so its page counts as any other client does.
         request.headers_mut().remove(ORIGIN);
         return match guard.authorize(&mut request, required) {
-            Ok(_) => run_checked(request, next).await,
+            Ok(client) => run_as(guard, client, request, next).await,
             Err(rejection) => guard.reject(&request, rejection),
         };
     };
 
     if let Some(reason) = rules.rejection(&target) {
-        if guard.overrides_hook(&mut request, required) {
-            return run_checked(request, next).await;
+        if let Some(client) = guard.overrides_hook(&mut request, required) {
+            return run_as(guard, client, request, next).await;
         }
         return guard.reject(&request, forbidden("forbidden", &reason));
     }
@@ -134,8 +135,8 @@ pub(super) async fn serve(
         };
     }
 
-    if guard.overrides_hook(&mut request, required) {
-        return run_checked(request, next).await;
+    if let Some(client) = guard.overrides_hook(&mut request, required) {
+        return run_as(guard, client, request, next).await;
     }
 
     reject(decision.err(), is_trusted, is_watch, |rejection| guard.reject(&request, rejection))
@@ -173,6 +174,12 @@ pub(super) fn reject(
         }
     };
     reject(rejection)
+}
+
+/// Runs the handler for a client that the guard has admitted.
+async fn run_as(guard: &Guard, client: ClientIdentity, request: Request, next: Next) -> Response {
+    let response = client.audience().scope(run_checked(request, next)).await;
+    guard.until_revoked(client, response)
 }
 
 /// Runs the handler for an admitted client, unless the request's content is rejected.

@@ -52,7 +52,8 @@ impl AdmittedByHook {
 
         // The token comes last, so that the application's own bearer tokens don't count as wrong ones.
         let rejected = decisions.iter().filter(|is_admitted| !**is_admitted).count();
-        if (rejected == 0 && failure.is_none()) || self.guard.overrides_hook(request, &[Role::Read]) {
+        if (rejected == 0 && failure.is_none()) || self.guard.overrides_hook(request, &[Role::Read]).is_some()
+        {
             return Ok(0);
         }
         if let Some(reason) = failure {

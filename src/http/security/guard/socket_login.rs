@@ -14,7 +14,9 @@ use super::{Guard, web_sockets};
 use crate::error::Result;
 use crate::http::HttpOptions;
 use crate::http::security::access::{Access, Target};
+use crate::http::security::audit_layer::ClientIdentity;
 use crate::node::Node;
+use crate::node::security::secrets::{AcceptedToken, Secrets};
 use crate::node::security::token_role::Role;
 
 /// The terms on which a client has got its socket.
@@ -23,6 +25,8 @@ pub(crate) struct SocketLogin {
     /// Set if the hook has admitted it.
     access: Option<Box<Access>>,
     offers_token: bool,
+    /// Set if a token has admitted it.
+    token: Option<Box<(Secrets, AcceptedToken)>>,
 }
 
 impl SocketLogin {
@@ -33,18 +37,24 @@ impl SocketLogin {
         let rules = &options.access;
         let offers_token = web_sockets::presented_token(&head.headers).is_some();
 
+        let token_of = |client: Option<&ClientIdentity>| match client {
+            Some(ClientIdentity::Token(token)) => Some(Box::new((node.secrets().clone(), token.clone()))),
+            _ => None,
+        };
+        let token = token_of(head.extensions.get());
+
         // A browser lets any page open a socket, with the cookies of its user.
         let is_trusted = is_from_trusted_page(rules, &head.headers);
         let mut error = None;
         match rules.hook.clone() {
             _ if !is_trusted => {}
-            None => return Ok(Self { identity: call_chain::identity(), access: None, offers_token }),
+            None => return Ok(Self { identity: call_chain::identity(), access: None, offers_token, token }),
             Some(hook) => {
                 let access = Access::new(node.clone(), hook, head, Target::SOCKET);
                 match access.clone().decide().await {
                     Ok(true) => {
                         let identity = access.identity.lock().take().or_else(call_chain::identity);
-                        return Ok(Self { identity, access: Some(Box::new(access)), offers_token });
+                        return Ok(Self { identity, access: Some(Box::new(access)), offers_token, token });
                     }
                     decision => error = decision.err(),
                 }
@@ -60,9 +70,9 @@ impl SocketLogin {
         if let Some(OriginalUri(whole)) = head.extensions.get() {
             *request.uri_mut() = whole.clone();
         }
-        if guard.overrides_hook(&mut request, &[Role::Client]) {
+        if let Some(client) = guard.overrides_hook(&mut request, &[Role::Client]) {
             // Middleware may have taken an identity from the cookie of a foreign page.
-            return Ok(Self { identity: None, access: None, offers_token });
+            return Ok(Self { identity: None, access: None, offers_token, token: token_of(Some(&client)) });
         }
         Err(Box::new(reject(error, is_trusted, false, |rejection| guard.reject(&request, rejection))))
     }
@@ -72,8 +82,17 @@ impl SocketLogin {
         if self.offers_token { web_sockets::select_protocol } else { |_| {} }
     }
 
-    /// Waits until the hook no longer admits the client under the same identity. An error: it could not decide.
+    /// Waits until the client is no longer admitted. An error: the hook could not decide.
     pub(crate) async fn ended(&self) -> Result<()> {
+        let Some((secrets, token)) = self.token.as_deref() else { return self.rejected_by_hook().await };
+        tokio::select! {
+            () = Box::pin(secrets.clone().revoked(token.clone())) => Ok(()),
+            result = Box::pin(self.rejected_by_hook()) => result,
+        }
+    }
+
+    /// Waits until the hook no longer admits the client under the same identity.
+    async fn rejected_by_hook(&self) -> Result<()> {
         let Some(access) = &self.access else { return std::future::pending().await };
         loop {
             tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
