@@ -7,8 +7,8 @@ mod wrapping;
 
 use std::time::Duration;
 
-use croner::Cron;
 use croner::errors::CronError;
+use croner::{Cron, JobType};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use tumen_actors::clock::Clock;
@@ -108,7 +108,27 @@ impl CronTimes {
 
     /// Returns the first match after a time, both in seconds since 1970.
     pub(crate) fn next_after(&self, seconds: i64) -> Option<i64> {
-        let time = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(self.zone.clone());
+        let next = self.next_in(&self.zone, seconds);
+        if self.cron.determine_job_type() != JobType::FixedTime {
+            return next;
+        }
+
+        // croner moves a fixed time to the end of its gap only if that is on a matching day, but a gap may end at midnight.
+        let changes = self.zone.following(Timestamp::from_second(seconds).ok()?);
+        let until = next.unwrap_or(seconds + 366 * 86_400);
+        for change in changes.take_while(|change| change.timestamp().as_second() < until) {
+            let end = change.timestamp().as_second();
+            let before = self.zone.to_offset(Timestamp::from_second(end - 1).ok()?);
+            let gap = i64::from(change.offset().seconds() - before.seconds());
+            if self.next_in(&TimeZone::fixed(before), end - 1).is_some_and(|time| time < end + gap) {
+                return Some(end);
+            }
+        }
+        next
+    }
+
+    fn next_in(&self, zone: &TimeZone, seconds: i64) -> Option<i64> {
+        let time = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(zone.clone());
         Some(self.cron.find_next_occurrence(&time, false).ok()?.timestamp().as_second())
     }
 }

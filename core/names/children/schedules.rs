@@ -3,6 +3,7 @@
 //!
 //! It is metadata under a reserved key in the child's directory, so replicas and backups of every version keep it.
 
+mod finished;
 mod progress;
 mod results;
 

@@ -169,6 +169,8 @@ pub(super) struct Driver {
     ended: Vec<(ScheduledRun, AttemptResult)>,
     /// True once a job's run has lost its reply. That happens only when its instance is about to exit.
     is_exiting: bool,
+    /// Set while a schedule waits for a clock that has gone back.
+    clock_behind: Option<Reported>,
 }
 
 /// A run whose handler has kept the reply.
@@ -204,6 +206,7 @@ impl Driver {
             pending: BTreeMap::new(),
             ended: Vec::new(),
             is_exiting: false,
+            clock_behind: None,
         }
     }
 
@@ -287,6 +290,7 @@ impl Driver {
         record.retain(|name, _| !cancelled.contains(name));
         self.update(&mut record, &declared, now);
         self.log_new_times(&record, &declared, now);
+        self.report_clock(actor, &stored, &record, &declared, now);
         let next = if may_begin { self.take_turn(&mut record, &declared, now) } else { None };
 
         let is_retried_soon = |(run, result): &(ScheduledRun, AttemptResult)| {
@@ -354,6 +358,33 @@ impl Driver {
                 progress.handle_result(&**times, run.due_ms, result);
             }
             progress.adjust(&**times, now);
+        }
+    }
+
+    /// Logs that the clock has gone back. Health shows it for as long as all runs that are due by that clock have finished.
+    fn report_clock(
+        &mut self,
+        actor: &ActorName,
+        stored: &Record,
+        record: &Record,
+        declared: &BTreeMap<String, Declared>,
+        now: u64,
+    ) {
+        let is_behind = |record: &Record| {
+            declared.iter().any(|(name, it)| {
+                record.get(name).is_some_and(|progress| progress.is_clock_behind(&*it.times, now))
+            })
+        };
+        if self.clock_behind.is_none() && is_behind(stored) {
+            tracing::warn!(name = %self.child, "clock has gone back, scheduled runs that have finished are not repeated");
+        }
+
+        if !is_behind(record) {
+            self.clock_behind = None;
+        } else if self.clock_behind.is_none() {
+            let detail =
+                "its node's clock is behind runs that have finished, so its schedule waits; check the clocks";
+            self.clock_behind = Some(self.report(actor.clone(), detail.to_owned()));
         }
     }
 

@@ -133,3 +133,14 @@ fn ranges_wrap_in_every_field_but_the_year() {
         assert!(CronTimes::parse(mistake).is_err(), "{mistake}");
     }
 }
+
+#[test]
+fn a_time_in_a_gap_runs_at_its_end_even_on_the_next_day() {
+    // In Nuuk, 23:00 on Saturday, 27 March 2027, is followed by Sunday. That is 01:00 UTC.
+    assert_eq!(runs("CRON_TZ=America/Nuuk 30 23 20-31 3 +SAT", 2, "%-d.%H:%M"), "21.01:30 28.01:00");
+    assert_eq!(
+        runs("CRON_TZ=America/Nuuk 30 23 27,28 3 *", 3, "%y.%-d.%H:%M"),
+        "27.28.01:00 27.29.00:30 28.28.00:30"
+    );
+    assert_eq!(runs("CRON_TZ=America/Nuuk 0 30 23 27 3 * 2027", 2, "%-d.%H:%M"), "28.01:00");
+}

@@ -84,11 +84,27 @@ impl ScheduleProgress {
             }
         }
         self.attempted_ms = self.attempted_ms.min(now);
-        // A step back over one run doesn't repeat it. After a longer step the schedule would stall.
-        let first = times.after(self.last_ms, now);
-        if is_waiting && self.next_ms > times.after(first, first).saturating_add(SKEW_MAX_MS) {
-            self.wait_from(times, now);
+        let finished = &self.results.finished;
+        if is_waiting && self.is_clock_behind(times, now) {
+            // The clock may have been far ahead before, and then the schedule would stall.
+            self.next_ms = self.next_ms.min(finished.first_open(times, times.after(self.last_ms, now)));
+        } else if self.attempts == 0 && self.next_ms <= now {
+            // A clock that has come back from the past has missed nothing.
+            let latest = self.latest_due(times, now);
+            if finished.contains(latest) {
+                self.next_ms = finished.first_open(times, latest);
+            } else if latest <= self.last_ms && self.last_ms <= now {
+                self.next_ms = finished.first_open(times, times.after(self.last_ms, self.last_ms));
+            }
         }
+    }
+
+    /// Returns true if the clock is several runs behind the run for which the schedule waits. A smaller step passes by itself.
+    pub fn is_clock_behind(&self, times: &impl Times, now: u64) -> bool {
+        let first = times.after(self.last_ms, now);
+        self.attempts == 0
+            && self.times == times.text()
+            && self.next_ms > times.after(first, first).saturating_add(SKEW_MAX_MS)
     }
 
     /// Decides about the next run. `now` is at least [`Self::ready_at`].
@@ -109,15 +125,14 @@ impl ScheduleProgress {
             return self.count_attempt(now);
         }
 
-        let turn = if self.attempts == 0 {
+        if self.attempts == 0 {
             self.results.omit(due_ms, RunOutcome::Skipped, None);
-            Turn::Skipped
-        } else {
-            self.results.abandon(due_ms, self.attempts, now);
-            Turn::Abandoned
-        };
+            self.wait_from(times, due_ms);
+            return Turn::Skipped;
+        }
+        self.results.abandon(due_ms, self.attempts, now);
         self.handle_ended(times, due_ms);
-        turn
+        Turn::Abandoned
     }
 
     /// Decides which run serves an operator's request, while the next turn is still ahead. A run that has failed is
@@ -177,6 +192,7 @@ impl ScheduleProgress {
     /// The run with this due time has finished. No effect if it isn't the next run.
     pub fn handle_ended(&mut self, times: &impl Times, due_ms: u64) {
         if due_ms == self.next_ms {
+            self.results.finished.add(times, due_ms);
             self.wait_from(times, due_ms);
         }
     }
@@ -218,6 +234,7 @@ impl ScheduleProgress {
 
     fn wait_from(&mut self, times: &impl Times, time: u64) {
         *self = Self { results: std::mem::take(&mut self.results), ..Self::new(times, time) };
+        self.next_ms = self.results.finished.first_open(times, self.next_ms);
     }
 
     /// The last of the missed times. It is found by bisection, because there may be millions.
@@ -232,5 +249,68 @@ impl ScheduleProgress {
             }
         }
         latest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const DAY: u64 = 86_400_000;
+    const START: u64 = 1000 * DAY + 17;
+
+    struct Daily;
+
+    impl Times for Daily {
+        fn text(&self) -> &'static str {
+            "daily"
+        }
+
+        fn after(&self, phase: u64, time: u64) -> u64 {
+            time + DAY - (time + DAY - phase % DAY) % DAY
+        }
+
+        fn lateness_max(&self) -> Duration {
+            Duration::MAX
+        }
+    }
+
+    /// Returns the days whose runs happen while the clock shows noon of each of these days.
+    fn runs(days: impl IntoIterator<Item = i64>) -> Vec<i64> {
+        let mut progress = ScheduleProgress::new(&Daily, START);
+        let mut ran = Vec::new();
+        for day in days {
+            let now = (START + DAY / 2).saturating_add_signed(day * DAY.cast_signed());
+            progress.adjust(&Daily, now);
+            if progress.ready_at(&Daily) <= now
+                && let Turn::Begun { due_ms, .. } = progress.take_turn(&Daily, now)
+            {
+                assert_eq!(due_ms % DAY, START % DAY, "the period keeps its phase");
+                ran.push((due_ms.cast_signed() - START.cast_signed()) / DAY.cast_signed());
+                progress.handle_ended(&Daily, due_ms);
+            }
+        }
+        ran
+    }
+
+    #[test]
+    fn a_step_of_the_clock_neither_repeats_a_run_nor_stalls_the_schedule() {
+        assert_eq!(runs([1, 2, 3, 4, 1, 4, 5]), [1, 2, 3, 4, 5]);
+        assert_eq!(runs([1, -3, 1, 2]), [1, 2]);
+        assert_eq!(runs([0, -3, 0, 1]), [1]);
+        assert_eq!(runs([1, 365, 1, 2, 3]), [1, 365, 2, 3]);
+        assert_eq!(runs([1, 4, 1, 2, 3, 4, 5]), [1, 4, 2, 3, 5]);
+    }
+
+    proptest! {
+        #[test]
+        fn no_run_happens_twice_whatever_the_clock_does(days in prop::collection::vec(-20..40_i64, 0..60)) {
+            let ran = runs(days);
+            prop_assert_eq!(ran.iter().collect::<BTreeSet<_>>().len(), ran.len(), "{:?}", ran);
+        }
     }
 }
