@@ -26,13 +26,13 @@ pub fn create(path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
-/// Creates a file for writing, with mode 0600.
+/// Creates a file for reading and writing, with mode 0600.
 ///
 /// # Errors
 /// The file exists, or another error of the operating system.
 pub fn create_new(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
+    options.read(true).write(true).create_new(true);
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     options.open(path)
 }

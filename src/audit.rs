@@ -2,7 +2,7 @@
 //! level info.
 //!
 //! ```text
-//!  who     token 1 (its line in the file) · local, if no token is configured · program · SIGHUP
+//!  who     token 1 (its line in the file) · local, with `http_open` · program · SIGHUP
 //!  from    the client's address · the node's name
 //!  what    the request without its query, or the program's order
 //!  result  the status, or the reason of the rejection

@@ -600,9 +600,8 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Like [`Self::routes`], but clients need a token that includes `role`. A node without tokens protects these
-    /// routes as it protects tumen's own routes: it serves only its own machine, and rejects requests from other sites'
-    /// web pages.
+    /// Like [`Self::routes`], but clients need a token that includes `role`. Unless you configure
+    /// [tokens](Config::http_token), that is the token which the node has generated.
     ///
     /// A browser presents the token of a WebSocket as `new WebSocket(url, ["bearer", token])`.
     ///

@@ -370,6 +370,10 @@ mod tests {
         write(&mut other, 9, "a");
         store.replace_if_newer(THERE, &Arc::new(other));
         let heard = watch.next().await;
-        assert!(matches!(&heard[..], [WatchEvent::Changed { version: ConfigVersion(1), .. }]), "{heard:?}");
+        let is_replaced = matches!(
+            &heard[..],
+            [WatchEvent::Changed { value: Some(_), .. }, WatchEvent::Changed { value: None, .. }]
+        );
+        assert!(is_replaced, "{heard:?}");
     }
 }

@@ -120,11 +120,11 @@ async fn start_node(
     let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
     let placements = placements(children.placements, &callback_guard)?;
 
-    let secrets = Secrets::new(&config, is_simulated)?;
     let replicated = kinds.iter().any(WorkerKind::is_replicated);
     if !is_simulated {
         config.locate_data(Program { has_arbiter: hooks.arbiter.is_some(), replicates: replicated })?;
     }
+    let secrets = Secrets::new(&config, is_simulated)?;
 
     application.providers.add(|_| children.tasks);
     let resources = application.providers.create(&config.name);

@@ -275,7 +275,7 @@ fn the_start_and_the_commands_read_the_same_values() {
 fn a_check_finds_what_the_start_rejects_or_warns_of() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
-    fs::write(&file, format!("{SECRET}\n${{OLD}}\n")).unwrap();
+    fs::write(&file, format!("{SECRET}\n{}\n", file.display())).unwrap();
     let check = |text: &str| resolve([Layer::toml(Path::new("a.toml"), text)]).unwrap().check_start();
 
     for (text, cause) in [
@@ -295,7 +295,7 @@ fn a_check_finds_what_the_start_rejects_or_warns_of() {
     let warnings = check(&format!("http_token = '{SECRET}'\nhttp_read_token_file = {file:?}\n{limits}"));
     let warnings = warnings.unwrap().join("\n");
     for part in [
-        "line 2 looks like a placeholder",
+        "line 2 is the path of a file",
         "read is also a token of the role operate",
         "without data_dir",
         "exceeds",

@@ -164,7 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn a_placeholder_gives_a_warning() {
-        assert!(read_text("${TOKEN}").unwrap().notes[0].contains("line 1 looks like a placeholder"));
+    fn a_placeholder_is_rejected() {
+        for placeholder in ["${TOKEN}", "$TUMEN_COOKIE", "\"{{token}}\""] {
+            assert!(rejection(placeholder).starts_with("line 1 is a placeholder"), "{placeholder}");
+        }
     }
 }

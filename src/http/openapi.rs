@@ -193,6 +193,7 @@ fn add_docs(operation: &mut Value, RouteDocs { text, parameters, error }: &Route
 fn error_fields(further: &str) -> Value {
     let mut fields = object(&format!("code:string! message:string! changed! {further}"));
     fields["properties"]["changed"] = json!({ "type": ["boolean", "null"] });
+    fields["properties"]["id"] = json!({ "type": "string" });
     fields["properties"]["cause"] = object("code:string! message:string! actor!");
     fields
 }

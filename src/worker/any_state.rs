@@ -103,7 +103,8 @@ impl<W: Replicated> AnyState for W {
 /// Checks that a snapshot of this worker reads back as it was written.
 pub(super) fn check_snapshot(worker: &dyn AnyState, snapshot: &[u8]) -> Result<(), MachineError> {
     let checked = encoding::check_read_back(snapshot, &mut |bytes| {
-        worker.reread_snapshot(bytes).map_err(<encoding::Error as serde::de::Error>::custom)
+        let reread = worker.reread_snapshot(bytes);
+        reread.map_err(|err| serde::de::Error::custom(err.rejection().unwrap_or_else(|| err.to_string())))
     });
     checked.map_err(|err| MachineError::NoReadBack(err.to_string()))
 }

@@ -311,7 +311,7 @@ fn later_writes_of_the_other_nodes_are_set_aside_after_a_recovery() {
         "--listen",
         &tumen_harness::ports::take(),
     ]);
-    reader.args(["--http", &http, "--data-dir", aside.to_str().unwrap(), "--end-with-stdin"]);
+    reader.args(["--http", &http, "--data-dir", aside.to_str().unwrap(), "--end-with-stdin", "--http-open"]);
     let mut reader = reader.env_clear().stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     wait_until("it says what it has", PATIENCE, || {
         let answer = cluster.http.get(&http, "/cluster/recovery")?;

@@ -22,8 +22,11 @@ fn doctor_prints_a_hot_key_as_text() {
     let dir = TempDir::new().unwrap();
     let [listen, http] = [(); 2].map(|()| ports::take());
     let builder = Node::builder("shop", "node-1").memory_only(true).partitions(1).register::<Reports>();
-    let builder =
-        builder.set("listen", &listen).set("http", &http).set("state_dir", dir.path().to_str().unwrap());
+    let builder = builder
+        .set("listen", &listen)
+        .set("http", &http)
+        .set("http_open", "true")
+        .set("state_dir", dir.path().to_str().unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(async { builder.start().await }).unwrap();
     runtime.block_on(node.ready()).unwrap();

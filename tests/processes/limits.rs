@@ -36,8 +36,11 @@ fn a_tenant_gets_only_its_permits_and_an_operator_changes_them() {
     let [listen, http] = [(); 2].map(|()| ports::take());
     let builder = Node::builder("shop", "node-1").memory_only(true).partitions(2).register::<Customer>();
     let builder = builder.limit("db", Limit::concurrent(3).per_tenant(2));
-    let builder =
-        builder.set("listen", &listen).set("http", &http).set("state_dir", dir.path().to_str().unwrap());
+    let builder = builder
+        .set("listen", &listen)
+        .set("http", &http)
+        .set("http_open", "true")
+        .set("state_dir", dir.path().to_str().unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(async { builder.start().await }).unwrap();
     runtime.block_on(node.ready()).unwrap();

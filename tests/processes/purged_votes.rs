@@ -11,13 +11,11 @@ fn such_a_directory_is_reported_as_damaged_and_its_node_repairs_itself() {
     cluster.wait_for_voters(3);
     for number in 0..200 {
         wait_until("a change is stored", PATIENCE, || {
-            let response =
-                cluster.http.put(&cluster.node(0).http, "/cluster/config/n", number.to_string())?;
+            let response = cluster.http.put(&cluster.node(0).http, "/config/n", number.to_string())?;
             check(response.status < 300, || response.text())
         });
     }
     cluster.terminate(2);
-    cluster.node_mut(2).wait_until_ended(PATIENCE);
 
     let dir = cluster.node(2).data_dir();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -35,5 +33,5 @@ fn such_a_directory_is_reported_as_damaged_and_its_node_repairs_itself() {
     cluster.launch(2);
     cluster.wait_until_settled();
     cluster.wait_for_voters(3);
-    assert_eq!(cluster.http.get(&cluster.node(2).http, "/cluster/config/n").unwrap().text().trim(), "199");
+    assert_eq!(cluster.http.get(&cluster.node(2).http, "/config/n").unwrap().text().trim(), "199");
 }

@@ -177,7 +177,7 @@ async fn another_type_reads_the_right_value_or_none_and_a_rollback_finds_the_ori
                 read += 1;
             }
         }
-        assert!(read > 0, "nothing was readable in {places:?}");
+        assert_eq!(read == 0, places[0].is_worker(), "{places:?}");
 
         cluster.deploy(of_newer::setup);
         restart_all(&cluster).await;

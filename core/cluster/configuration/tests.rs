@@ -199,8 +199,8 @@ fn a_watcher_receives_the_present_values_and_then_each_change_once() {
         let at = ["x/a", "x/c", "y"][usize::try_from(id % 3).unwrap()];
         all.write(&set(id, if id < 20 { at } else { "y" }, &id.to_string())).unwrap();
     }
-    // The changes 7 to 1000 are no longer kept, but their values that still stand are reported.
-    assert_eq!(texts(watcher.take_events(&all)), ["missed 994", "18 x/a=18", "19 x/c=19"]);
+    // The changes 7 to 1000 are no longer kept, so all present values are reported.
+    assert_eq!(texts(watcher.take_events(&all)), ["missed 994", "1 x/b=1", "18 x/a=18", "19 x/c=19"]);
     assert_eq!(watcher.seen(), all.version());
 }
 

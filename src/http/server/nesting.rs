@@ -11,7 +11,8 @@ impl Node {
     /// Returns tumen's routes and its dashboard under `prefix`, so that you can add them to your own axum
     /// server. The node then doesn't need an HTTP port of its own.
     ///
-    /// The routes check the node's tokens. If the node has no token, the routes respond only while the
+    /// The routes check the node's tokens. If none is configured, your `#[http]` methods and the other
+    /// [open routes](crate::config::Config::http_token) respond without one, but only while the
     /// cluster port is on a loopback address, and only to clients on this machine that connect directly. They
     /// recognise such clients by [`ConnectInfo`](axum::extract::ConnectInfo).
     ///

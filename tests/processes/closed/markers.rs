@@ -96,7 +96,7 @@ impl Keeper {
 
     #[http]
     async fn pass_on(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
-        cx.node().entity::<Vault>("ann").fail().await
+        cx.node_handle().entity::<Vault>("ann").fail().await
     }
 
     #[http]
@@ -244,7 +244,7 @@ impl Scene {
         let direct = self.traffic_shows_data();
 
         let primary = |at: &usize| {
-            self.ask(2, None, "GET /partitions").contains(&format!(r#""primary":"node-{}""#, at + 1))
+            self.ask(2, None, "GET /partitions").contains(&format!(r#""primary_node":"node-{}""#, at + 1))
         };
         let primary = (0..3).find(primary).unwrap();
         let other = (primary + 1) % 3;

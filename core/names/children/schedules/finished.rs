@@ -10,7 +10,7 @@ const SPANS_MAX: usize = 4;
 
 /// Spans of consecutive due times, in order. Each has its first and its last time, in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FinishedRuns(Vec<(u64, u64)>);
+pub(super) struct FinishedRuns(Vec<(u64, u64)>);
 
 impl FinishedRuns {
     pub(super) const fn is_empty(&self) -> bool {
