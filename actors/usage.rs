@@ -44,7 +44,7 @@ const MANY_FROM: usize = 5;
 const FULLNESS_MAX: f64 = 2.0;
 
 /// A copy of a key. A short one needs no allocation.
-pub type KeyBytes = SmallVec<[u8; 40]>;
+pub type KeyBytes = SmallVec<u8, 40>;
 
 /// The measurements of one node.
 #[derive(Default)]

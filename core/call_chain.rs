@@ -51,7 +51,7 @@ pub struct CallChain(Option<Arc<Contents>>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Contents {
     /// Most chains are short, and then need no allocation of their own.
-    actors: SmallVec<[ActorLabel; 2]>,
+    actors: SmallVec<ActorLabel, 2>,
     trace: Option<TraceContext>,
     identity: Option<Arc<str>>,
     work: Work,

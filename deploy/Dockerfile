@@ -7,7 +7,7 @@
 #   2. Change /out/bin/tumen to /out/bin/shop, and ENTRYPOINT to ["shop"]. Delete CMD.
 #   3. To keep `tumen ready` as the health check, build this image first, and add this line to your Dockerfile:
 #      COPY --from=tumen /usr/local/bin/tumen /usr/local/bin/
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # Cargo's downloads and build results are cached, so later builds don't compile the dependencies again.

@@ -237,7 +237,7 @@ impl Table {
             return Ok(());
         }
         // All changes are decoded first, so that an unreadable one leaves the rows as they were.
-        let mut writes = SmallVec::<[Write; 2]>::new();
+        let mut writes = SmallVec::<Write, 2>::new();
         let mut version = rows.version();
         for (part, change) in changes {
             change
@@ -278,7 +278,7 @@ impl OverlayWriter {
             return;
         }
         let overlay = &mut self.0.shared.lock().overlay;
-        let mut writes = SmallVec::<[Write; 2]>::new();
+        let mut writes = SmallVec::<Write, 2>::new();
         let mut version = overlay.version;
         for (part, change) in changes {
             if change.writes(part, &mut version, |write| writes.push(write)).is_none() {

@@ -23,13 +23,16 @@ jobs:
     timeout-minutes: 90
     # `.ci/run` installs its missing tools as root from Debian's packages.
     container:
-      image: rust:1.95-trixie
+      image: rust:1.100-trixie
       options: --init --shm-size 1g
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends nodejs npm python3-venv zstd
+      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends python3-venv zstd
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.steps }}

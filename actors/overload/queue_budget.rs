@@ -165,7 +165,7 @@ impl QueueLoad {
             let fits = len_of(packed) < len_max && budget.admits(entry, bytes_of(packed), size);
             fits.then_some(packed + pack(1, size))
         };
-        let before = self.packed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok()?;
+        let before = self.packed.try_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok()?;
 
         budget.record(bytes_of(before), bytes_of(before) + size);
         Some(len_of(before))

@@ -96,7 +96,7 @@ pub(crate) struct ReplicaActions {
     pub(crate) state_snapshots: Vec<(NodeName, StateSnapshotHeader)>,
     pub(crate) in_sync_updates: Vec<RequestedUpdate>,
     /// Nodes for which log entries wait.
-    pub(crate) ready_nodes: SmallVec<[NodeName; 2]>,
+    pub(crate) ready_nodes: SmallVec<NodeName, 2>,
     /// Replies that may leave if the lease is still valid.
     pub(crate) replies: Vec<HeldReply>,
     /// True if the journal has taken everything on which these replies depend.

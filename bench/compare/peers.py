@@ -6,7 +6,7 @@ from pathlib import Path
 import tools
 
 ERLANG_PACKAGE = "erlang=29"
-CONDA_PACKAGES = ["etcd", "valkey-server", "nodejs=24"]
+CONDA_PACKAGES = ["etcd", "valkey-server", "nodejs=26"]
 NPM_PACKAGES = ["@restatedev/restate-server@1.8.1", "@restatedev/restate-sdk@1.17.2"]
 
 

@@ -4,12 +4,12 @@ use smallvec::SmallVec;
 
 /// Names by position. Those of most messages need no allocation.
 #[derive(Debug)]
-pub(super) struct KnownNames<'a>(SmallVec<[&'a str; 8]>);
+pub(super) struct KnownNames<'a>(SmallVec<&'a str, 8>);
 
 impl<'a> KnownNames<'a> {
     #[inline]
     pub(super) const fn new() -> Self {
-        Self(SmallVec::new_const())
+        Self(SmallVec::new())
     }
 
     #[inline]

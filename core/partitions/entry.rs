@@ -59,7 +59,7 @@ impl Change {
 /// Changes of one entry, within the entry's limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Changes {
-    list: SmallVec<[Change; 1]>,
+    list: SmallVec<Change, 1>,
     bytes_len: usize,
 }
 
@@ -202,7 +202,7 @@ pub enum LogEntry {
         /// Changes of a worker's state.
         changes: Changes,
         /// The [rows](crate::table::Row). At most [`CHANGES_MAX`].
-        rows: SmallVec<[Payload; 1]>,
+        rows: SmallVec<Payload, 1>,
     },
 }
 

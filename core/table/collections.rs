@@ -42,7 +42,7 @@ impl fmt::Debug for CollectionId {
 #[derive(Clone, Debug)]
 pub struct ItemChanges {
     id: CollectionId,
-    rows: SmallVec<[Row; 2]>,
+    rows: SmallVec<Row, 2>,
 }
 
 impl ItemChanges {

@@ -233,7 +233,7 @@ impl Exchange {
                     counts.extend(wants_count.then(|| u32::try_from(count).unwrap_or(u32::MAX)));
                 }
                 PacketEntry::Retainer { topic, retainer } => {
-                    self.handle_retainer(&topic, retainer, &mut actions)
+                    self.handle_retainer(&topic, retainer, &mut actions);
                 }
                 PacketEntry::Position { topic, retains, series, number } => {
                     self.handle_position(from, &topic, retains, Position { series, number }, &mut actions);

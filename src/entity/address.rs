@@ -23,7 +23,7 @@ use crate::node::{Node, Payload, ReplicaRead, ReplyBody, call_instead, is_unknow
 pub(super) struct EntityAddress {
     pub(super) node: Node,
     /// UTF-8. A short key is inline, which saves each call a cache miss.
-    key: SmallVec<[u8; 24]>,
+    key: SmallVec<u8, 24>,
     pub(super) condition: Condition,
     /// Time for which its calls wait.
     pub(super) within: Duration,

@@ -100,7 +100,7 @@ impl<C: Child> ChildClient<C> {
     pub(crate) fn of_shard(node: &Node, set: &str, target: Target, key: &[u8]) -> Self {
         let mut client = Self::new(node, Name::new(set));
         client.address.shard = Some(target);
-        client.key = KeyBytes::from_slice(key);
+        client.key = KeyBytes::from(key);
         client
     }
 

@@ -110,10 +110,11 @@ impl<T: Serialize + DeserializeOwned> Presence<T> {
     /// # Errors
     /// The key is longer than 255 bytes, the encoded value is longer than 1,024 bytes, this node already has
     /// 65,536 entries across all rooms, or the node has stopped. Nothing changed.
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the value in place")]
     pub fn track(&self, key: impl Into<String>, value: T) -> Result<Tracked<T>> {
         let key = key.into();
         let entry =
-            self.node.exchange().open()?.enter(&self.name, encode(&key, value)?).ok_or_else(node_is_full)?;
+            self.node.exchange().open()?.enter(&self.name, encode(&key, &value)?).ok_or_else(node_is_full)?;
         Ok(Tracked { node: self.node.clone(), entry, key, value_type: PhantomData })
     }
 
@@ -178,9 +179,10 @@ impl<T: Serialize + DeserializeOwned> Tracked<T> {
     /// # Errors
     /// The encoded value is longer than 1,024 bytes, or the node has stopped. The entry keeps its previous
     /// value.
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the value in place")]
     pub fn update(&self, value: T) -> Result<()> {
         self.node.exchange().open()?;
-        self.entry.set(encode(&self.key, value)?);
+        self.entry.set(encode(&self.key, &value)?);
         Ok(())
     }
 }
@@ -211,8 +213,8 @@ fn node_is_full() -> Error {
     )
 }
 
-fn encode(key: &str, value: impl Serialize + DeserializeOwned) -> Result<Bytes> {
-    let stored = encoding::store(&value).map_err(|err| err.to_string());
+fn encode(key: &str, value: &(impl Serialize + DeserializeOwned)) -> Result<Bytes> {
+    let stored = encoding::store(value).map_err(|err| err.to_string());
     pack(key, stored.and_then(|body| codec::named_frame(&body, VALUE_LEN_MAX).map_err(|err| err.to_string())))
 }
 

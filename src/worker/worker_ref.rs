@@ -34,7 +34,7 @@ pub struct WorkerRef<W> {
 #[derive(Clone)]
 enum Address {
     /// A short key is inline, so a reference for one call allocates nothing.
-    Key(SmallVec<[u8; 24]>),
+    Key(SmallVec<u8, 24>),
     Partition(PartitionId),
 }
 
@@ -81,7 +81,7 @@ impl Node {
     /// ```
     #[doc(alias("PartitionWorker", "PartitionManager", "Router", ":persistent_term", "persistent_term"))]
     pub fn worker<W: Worker>(&self, key: impl AsRef<[u8]>) -> WorkerRef<W> {
-        WorkerRef::new(self, Address::Key(SmallVec::from_slice(key.as_ref())))
+        WorkerRef::new(self, Address::Key(SmallVec::from(key.as_ref())))
     }
 
     /// Returns a reference to the worker of a partition, for requests that concern all its keys.

@@ -59,7 +59,7 @@ impl RowCache {
             .weight_capacity(len_max)
             .estimated_items_capacity((len_max / TYPICAL_LEN) as usize);
         let options = options.build().expect("both capacities are set");
-        let rows = Cache::with_options(options, ByLength, hasher, DefaultLifecycle::default());
+        let rows = Cache::with_options(options, ByLength, hasher.clone(), DefaultLifecycle::default());
         Self { rows, hasher, last_table: AtomicU64::new(0) }
     }
 

@@ -35,7 +35,7 @@ const COLLECTION_LEN: usize = 17;
 /// Takes the place of a value's length in a deletion.
 const DELETED: u32 = u32::MAX;
 
-pub(super) type Key = SmallVec<[u8; 64]>;
+pub(super) type Key = SmallVec<u8, 64>;
 
 /// Cells in ascending or descending key order. The iterator stops after an error.
 pub(super) type Cells = Box<dyn Iterator<Item = Result<Cell>> + Send>;
@@ -48,8 +48,8 @@ pub(super) struct Cell {
 }
 
 pub(super) fn key(prefix: &[u8], rest: &[u8]) -> Key {
-    let mut key = Key::from_slice(prefix);
-    key.extend_from_slice(rest);
+    let mut key = Key::from(prefix);
+    key.extend_from_slice_copy(rest);
     key
 }
 
@@ -77,7 +77,7 @@ pub(super) fn time_and_id(key: &[u8]) -> Option<(UnixMillis, &str)> {
 
 /// The first key after all that begin with `prefix`, whose last byte is not 255.
 pub(super) fn end_of(prefix: &[u8]) -> Key {
-    let mut end = Key::from_slice(prefix);
+    let mut end = Key::from(prefix);
     end.last_mut().into_iter().for_each(|last| *last += 1);
     end
 }

@@ -14,7 +14,7 @@ use super::row_set::{AnyRow, RowSet};
 type RowsIn<'a, R> = Box<dyn Iterator<Item = &'a R> + 'a>;
 
 /// The overlay and the write buffers, the newest first.
-pub(super) type Layers<'a, R> = SmallVec<[&'a dyn Layer<R>; 3]>;
+pub(super) type Layers<'a, R> = SmallVec<&'a dyn Layer<R>, 3>;
 
 pub(super) trait Layer<R> {
     /// `None`: the levels below decide.

@@ -16,7 +16,7 @@ use tumen_core::table::Row;
 pub(super) const ROW_OVERHEAD: usize = 56;
 
 /// The usual batch of lookups needs no allocation.
-type Batch<T> = SmallVec<[T; 64]>;
+type Batch<T> = SmallVec<T, 64>;
 
 /// A row: it borrows as its key, and `as_ref` returns all its bytes.
 pub(super) trait AnyRow: Borrow<[u8]> + AsRef<[u8]> + Clone + Hash + Ord {

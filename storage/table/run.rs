@@ -94,7 +94,7 @@ impl Run {
         if is_descending {
             files.reverse();
         }
-        let first = Key::from_slice(first);
+        let first = Key::from(first);
         let cells = files.into_iter().flat_map(move |file| file.cells(Some(&first), is_descending));
         skip_to(cells, start, is_descending)
     }
@@ -122,7 +122,7 @@ pub(super) fn skip_to(
     start: Bound<&[u8]>,
     is_descending: bool,
 ) -> Cells {
-    let start = start.map(Key::from_slice);
+    let start = start.map(Key::from);
     Box::new(cells.skip_while(move |cell| {
         cell.as_ref()
             .is_ok_and(|cell| !cell::is_reached(&cell.key, start.as_ref().map(|key| &**key), is_descending))

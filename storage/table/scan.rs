@@ -79,7 +79,7 @@ struct InFiles<R> {
 
 impl<K: Keyspace> Scan<K> {
     pub(super) fn new(table: &Table, space: K, (low, high): Bounds<'_>, is_descending: bool) -> Self {
-        let bounds = Some(OwnedBounds { low: low.map(Key::from_slice), high: high.map(Key::from_slice) });
+        let bounds = Some(OwnedBounds { low: low.map(Key::from), high: high.map(Key::from) });
         let table = table.clone();
         let ready = Vec::new().into_iter();
         Self { table, space, bounds, is_descending, step: 1, growth: 8, ready, in_files: None }
@@ -242,7 +242,7 @@ impl Keyspace for Entities {
     type Row = EntityRecord;
 
     fn prefix(self) -> Key {
-        Key::from_slice(&[cell::ENTITY])
+        Key::from(&[cell::ENTITY])
     }
 
     fn layers<'a>(self, reader: &'a Reader<'_>) -> Layers<'a, EntityRecord> {
@@ -258,7 +258,7 @@ impl Keyspace for Values {
     type Row = Row;
 
     fn prefix(self) -> Key {
-        Key::from_slice(&[cell::VALUE])
+        Key::from(&[cell::VALUE])
     }
 
     fn layers<'a>(self, reader: &'a Reader<'_>) -> Layers<'a, Row> {

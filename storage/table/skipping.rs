@@ -57,7 +57,7 @@ impl Table {
 impl<K: Keyspace> Skipping<K> {
     fn new(table: &Table, space: K, start: Bound<&[u8]>, touches: fn(&KeyRange, K) -> bool) -> Self {
         let rows = Scan::new(table, space, (start, Unbounded), false);
-        let last = start.map(Key::from_slice);
+        let last = start.map(Key::from);
         Self { table: table.clone(), space, touches, rows, last, gaps: Vec::new(), failures: 0 }
     }
 
@@ -87,7 +87,7 @@ impl<K: Keyspace> Iterator for Skipping<K> {
             }
             match self.rows.next()? {
                 Ok(row) => {
-                    self.last = Excluded(Key::from_slice(row.key()));
+                    self.last = Excluded(Key::from(row.key()));
                     self.failures = 0;
                     return Some(Ok(Scanned::Row(row)));
                 }

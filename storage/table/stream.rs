@@ -131,7 +131,7 @@ impl Arriving {
                 Write::Item(id, _) | Write::Clear(id) if is_resident(id) => return Err(malformed()),
                 write => self.table.write(write),
             }
-            self.last_key = Some(Key::from_slice(&cell.key));
+            self.last_key = Some(Key::from(&cell.key[..]));
         }
         let buffered = self.table.shared.lock().rows.buffer.memory_len();
         if self.files.as_ref().is_some_and(|to| buffered >= to.buffer_len) {

@@ -272,7 +272,7 @@ impl Reader {
     fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
         let state = cx.saved_state();
         cx.spawn("read", async move {
-            for cursor in 0_u64.. {
+            for cursor in 0..=u64::MAX {
                 sleep(SECOND / 10).await;
                 drop(state.save(&cursor).await);
             }

@@ -73,9 +73,10 @@ pub fn state_home() -> &'static Path {
     })
 }
 
-/// Path of something that Cargo has built with the same profile as this test, whose program is in the folder `deps`.
-fn built(name: &str) -> PathBuf {
-    std::env::current_exe().unwrap().parent().unwrap().with_file_name(name)
+/// Path of something that Cargo has built with the same profile as this test, whose program is in
+/// `build/PACKAGE/HASH/out`.
+pub fn built(name: &str) -> PathBuf {
+    std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join(name)
 }
 
 /// Path of an example's program. `cargo build --examples` builds all of them.

@@ -2,7 +2,8 @@
 
 use std::fs::DirBuilder;
 use std::fs::File;
-use std::os::unix::fs::DirBuilderExt;
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
@@ -299,7 +300,9 @@ pub fn share_generated_cookie(state_home: &Path) {
     let dir = state_home.join("tumen");
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).unwrap();
     if !dir.join("cookie").exists() {
-        std::fs::write(dir.join("cookie"), "generated-for-all-nodes-of-the-tests\n").unwrap();
+        let mut file =
+            File::options().write(true).create_new(true).mode(0o600).open(dir.join("cookie")).unwrap();
+        writeln!(file, "generated-for-all-nodes-of-the-tests").unwrap();
     }
 }
 

@@ -153,6 +153,7 @@ impl LineNodes {
 }
 
 /// Runs a node until its input is closed or a signal arrives. The commands `ready` and `health` are built in.
+#[expect(clippy::print_stdout, reason = "the test reads the replies")]
 pub(crate) fn serve(
     application: fn(Builder) -> Builder,
     respond: impl AsyncFn(&Node, &[&str]) -> tumen::Result<String> + Send + 'static,

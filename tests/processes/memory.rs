@@ -79,7 +79,7 @@ async fn write_for_25_seconds(node: Node, caller: usize, blob: Bytes) -> Vec<Res
     let mut outcomes = Vec::new();
     while Instant::now() < until {
         let worker = node.worker::<Blobs>(format!("{caller}-{}", outcomes.len()));
-        outcomes.push(worker.with_options(options.clone()).set(blob.clone()).await);
+        outcomes.push(worker.with_options(options).set(blob.clone()).await);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     outcomes

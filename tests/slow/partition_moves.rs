@@ -360,7 +360,7 @@ async fn partitions_leave_a_full_pool_quickly_and_kill_no_handler() {
         .await;
     let (cluster, keys) = with_keys(cluster);
     let load = async {
-        for nth in 0_u32.. {
+        for nth in 0..=u32::MAX {
             let cart = cluster.node(0).entity::<Cart>(nth.to_string());
             tokio::spawn(async move { cart.use_pool().await });
             sleep(SECOND / 125).await;

@@ -185,7 +185,7 @@ impl Activations {
             self.by_id.find(hash, |it| it.hash == hash).map(|it| it.slot)
         };
         // Each pass depends on what the previous pass loads. Within a pass, the memory loads overlap.
-        let slots: SmallVec<[ActivationSlot; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
+        let slots: SmallVec<ActivationSlot, BATCH_LEN> = ids.iter().filter_map(place_of).collect();
         slots.iter().for_each(|slot| will_use(&self[*slot]));
         slots.iter().for_each(|slot| self[*slot].warm_up());
     }

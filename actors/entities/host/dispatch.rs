@@ -66,7 +66,7 @@ impl EntityHost {
     /// Prefetches the next entities into the CPU cache. Otherwise each handler would wait for its own cache misses in
     /// turn.
     pub(crate) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]>) {
-        let ids: SmallVec<[_; BATCH_LEN]> = ids.collect();
+        let ids: SmallVec<_, BATCH_LEN> = ids.collect();
         self.partition.records.read().warm_up_entities(&ids);
         self.active.warm_up(&ids);
     }

@@ -98,7 +98,7 @@ pub(crate) fn claim_thread() -> Option<Claim> {
 
     let one_more = |claimed: usize| (claimed < spare).then_some(claimed + 1);
     for _ in 0..CLAIM_TRIES {
-        if CLAIMED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
+        if CLAIMED.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
             return Some(Claim(()));
         }
         std::hint::spin_loop();

@@ -107,7 +107,7 @@ impl Records {
     #[inline]
     fn query_group(&self, group: &[Delivery], seen: &mut [Seen], replies: &mut Vec<Option<Reply>>) {
         let queries: [_; LOOKUPS_TOGETHER] = std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
-        let ids: SmallVec<[_; LOOKUPS_TOGETHER]> =
+        let ids: SmallVec<_, LOOKUPS_TOGETHER> =
             queries.iter().flatten().map(|query| query.id.as_bytes()).collect();
 
         let reader = self.read();

@@ -25,7 +25,7 @@ const REQUESTS_MAX: usize = 32;
 
 /// Deletes each unneeded replica once its primary confirms that other replicas have its data.
 pub(crate) async fn delete_replaced(parts: Arc<Opaque<NodeParts>>) {
-    for check in 1_u64.. {
+    for check in 1..=u64::MAX {
         maintenance_timer::pause(CHECK_EVERY).await;
         let includes_counted = check.is_multiple_of(COUNTED_EVERY);
         let unneeded =

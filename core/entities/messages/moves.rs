@@ -76,14 +76,14 @@ impl MessageLocation {
     }
 
     /// The key of a message's row.
-    pub fn key(self, number: Number) -> SmallVec<[u8; 24]> {
+    pub fn key(self, number: Number) -> SmallVec<u8, 24> {
         let mut key = SmallVec::new();
         if let Self::Delayed(due) = self {
-            key.extend_from_slice(&due.0.to_be_bytes());
+            key.extend_from_slice_copy(&due.0.to_be_bytes());
         }
-        key.extend_from_slice(&number.0.to_be_bytes());
+        key.extend_from_slice_copy(&number.0.to_be_bytes());
         if let Self::Outbox(target) = self {
-            key.extend_from_slice(&target.to_be_bytes());
+            key.extend_from_slice_copy(&target.to_be_bytes());
         }
         key
     }
@@ -198,7 +198,7 @@ impl Marks {
         }
         let mut change = ItemChanges::new(MARKS);
         for (source, mark) in &self.accepted {
-            let mut value = SmallVec::<[u8; 64]>::from_slice(&mark.0.to_be_bytes());
+            let mut value = SmallVec::<u8, 64>::from(&mark.0.to_be_bytes());
             if let Some(Tally { count, gap }) = self.tallies.get(source) {
                 value.extend([*count, gap.without_cause, gap.missing].into_iter().flat_map(u64::to_be_bytes));
             }
@@ -229,7 +229,7 @@ fn read_tally(mut bytes: &[u8]) -> Option<Tally> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Moves {
     /// Messages that leave their locations.
-    pub removed: SmallVec<[(MessageLocation, Number); 1]>,
+    pub removed: SmallVec<(MessageLocation, Number), 1>,
     /// Messages that enter a location, fewer than 65,536. They get their numbers in this order.
     pub added: Vec<(MessageLocation, Bytes)>,
     /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried.

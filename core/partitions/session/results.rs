@@ -112,7 +112,7 @@ mod tests {
                 prop_assert_eq!(responses.get(number), map.get(&number));
                 prop_assert_eq!(responses.below(number).count(), map.range(..number).count());
                 let list: Vec<_> = map.clone().into_iter().collect();
-                prop_assert_eq!(responses.clone().into_list(), list.clone());
+                prop_assert_eq!(responses.clone().into_list(), &list[..]);
                 prop_assert_eq!(list.into_iter().rev().collect::<RecordedResults>(), responses.clone());
             }
         }

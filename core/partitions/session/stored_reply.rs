@@ -16,7 +16,7 @@ type Stored = Result<Bytes, StoredError>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub(super) enum StoredReply {
-    Short(SmallVec<[u8; INLINE_LEN_MAX]>),
+    Short(SmallVec<u8, INLINE_LEN_MAX>),
     Other(Stored),
 }
 
@@ -24,7 +24,7 @@ impl StoredReply {
     #[inline]
     pub(super) fn copy_of(reply: &Reply) -> Self {
         match reply {
-            Ok(bytes) if bytes.len() <= INLINE_LEN_MAX => Self::Short(SmallVec::from_slice(bytes)),
+            Ok(bytes) if bytes.len() <= INLINE_LEN_MAX => Self::Short(SmallVec::from(&bytes[..])),
             Ok(bytes) => Self::Other(Ok(Bytes::copy_from_slice(bytes))),
             Err(error) => Self::Other(Err(error.to_stored())),
         }

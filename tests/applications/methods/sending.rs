@@ -97,7 +97,7 @@ impl Shop {
         match cx
             .get::<Outages>()?
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
         {
             Ok(1) => Err(Error::Call(CallError::Timeout { maybe_applied: false }))?,
             Ok(2) => Err(Error::BacklogFull("full".into()))?,

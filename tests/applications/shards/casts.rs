@@ -159,7 +159,7 @@ async fn backlogs_reach_their_owners_through_resizes_and_a_pause() {
     for counts in [&[4][..], &[0, 2], &[5, 2], &[7]] {
         for nth in sent..sent + 20 {
             for key in (0..KEYS).map(key) {
-                node.shard::<Consumer>("orders", &key).cast().note(key.clone(), nth).unwrap();
+                node.shard::<Consumer>("orders", &key).cast().note(key, nth).unwrap();
             }
         }
         sent += 20;

@@ -6,25 +6,34 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Other libraries in the folder are older, or are built from the same code with other features.
-fn newest_library(folder: &Path, name: &str) -> PathBuf {
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    folder.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path())
+}
+
+/// Returns the folder of each build of each package.
+fn output_folders() -> Vec<PathBuf> {
+    let builds = entries(&tumen_harness::built("build")).flat_map(|package| entries(&package));
+    builds.map(|build| build.join("out")).collect()
+}
+
+/// Other builds are older, or are made from the same code with other features. A mere check has no `rlib`.
+fn newest_metadata(folders: &[PathBuf]) -> PathBuf {
     let is_library = |path: &PathBuf| {
         let file = path.file_name().unwrap().to_string_lossy();
-        file.starts_with(&format!("lib{name}-")) && file.ends_with(".rlib")
+        file.starts_with("libtumen-") && file.ends_with(".rlib")
     };
-    let libraries = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).filter(is_library);
-    libraries.max_by_key(|path| path.metadata().unwrap().modified().unwrap()).unwrap()
+    let libraries = folders.iter().flat_map(|folder| entries(folder)).filter(is_library);
+    libraries.max_by_key(|path| path.metadata().unwrap().modified().unwrap()).unwrap().with_extension("rmeta")
 }
 
 /// Returns the line and the whole text of each error.
 fn errors_of(file: &Path) -> Vec<(usize, String)> {
-    let program = std::env::current_exe().unwrap();
     let output = tempfile::tempdir().unwrap();
-    let libraries = program.parent().unwrap();
+    let folders = output_folders();
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
     rustc.args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=json", "--out-dir"]);
-    rustc.arg(output.path()).arg(format!("-Ldependency={}", libraries.display()));
-    rustc.arg(format!("--extern=tumen={}", newest_library(libraries, "tumen").display()));
+    rustc.arg(output.path()).args(folders.iter().map(|folder| format!("-Ldependency={}", folder.display())));
+    rustc.arg(format!("--extern=tumen={}", newest_metadata(&folders).display()));
     let report = String::from_utf8(rustc.arg(file).output().unwrap().stderr).unwrap();
     let messages = report.lines().map(|line| serde_json::from_str::<Value>(line).expect(line));
     let errors = messages.filter(|message| message["level"] == "error").filter_map(|error| {

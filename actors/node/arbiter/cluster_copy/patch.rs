@@ -25,8 +25,8 @@ impl Patch {
         // Match only unique blocks. Children resemble each other, so a block that occurs twice could match the wrong
         // child.
         let mut unique = HashMap::new();
-        for (index, block) in old.chunks_exact(BLOCK_LEN).enumerate() {
-            unique.entry(block).and_modify(|from| *from = None).or_insert(Some(index * BLOCK_LEN));
+        for (index, block) in old.as_chunks::<BLOCK_LEN>().0.iter().enumerate() {
+            unique.entry(block.as_slice()).and_modify(|from| *from = None).or_insert(Some(index * BLOCK_LEN));
         }
 
         let mut pieces = Vec::new();

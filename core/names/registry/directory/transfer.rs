@@ -237,7 +237,7 @@ mod tests {
     fn a_transferred_claim_gets_a_free_name_and_contests_a_held_one() {
         for spec in [None, Some(spec("cart"))] {
             let here = transferred_claim(holder(1, 1), spec.clone(), 5);
-            let comes = transferred_claim(holder(2, 1), spec.clone(), 3);
+            let comes = transferred_claim(holder(2, 1), spec, 3);
             let mut directory = directory_with(&here);
             let Ok(TransferCheck::Contested(conflict)) = directory.validate_transfer(&comes, |_| true) else {
                 panic!("it is held")

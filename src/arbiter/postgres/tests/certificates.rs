@@ -10,7 +10,7 @@ use rustls::{CertificateError, Error, RootCertStore, SignatureScheme};
 use tumen_actors::transport::tls::provider;
 use x509_cert::der::asn1::{AnyRef, Ia5String, OctetString};
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
-use x509_cert::der::{Encode, Tag};
+use x509_cert::der::{Decode, Encode, Tag};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
@@ -85,7 +85,7 @@ impl Subject {
 }
 
 fn element(tag: u8, content: &[u8]) -> Vec<u8> {
-    AnyRef::new(Tag::try_from(tag).unwrap(), content).unwrap().to_der().unwrap()
+    AnyRef::new(Tag::from_der(&[tag]).unwrap(), content).unwrap().to_der().unwrap()
 }
 
 /// Verifies a chain that begins with the server's certificate, as `verify-full` does for the host `db` in the year 2033.

@@ -39,7 +39,7 @@ impl Chain {
 
     /// Writes until it is dropped, and passes on each failure.
     pub(crate) async fn run(&self, cluster: &TestCluster, on_failure: impl Fn(String)) {
-        for number in 1.. {
+        for number in 1..=u64::MAX {
             for place in &self.places {
                 while let Err(err) = self.write(cluster, *place, number).await {
                     on_failure(format!("{place:?}: {err}"));
