@@ -3,6 +3,7 @@
 //! trace.
 
 mod causes;
+pub(crate) mod nested;
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;

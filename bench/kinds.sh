@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target="${CARGO_TARGET_DIR:-$PWD/target}"
-libraries="$target/debug/deps"
+libraries="$target/debug/build"
 TIMEFORMAT='%1R s, processor %1U s + %1S s'
 
 # `print_kind NUMBER` prints a module with one actor.
@@ -76,9 +76,13 @@ print_program() {
 compile() {
     local name externs=()
     for name in serde tokio tumen; do
-        externs+=(--extern "$name=$(find "$libraries" -name "lib$name-*.rlib" -printf '%T@ %p\n' | sort -n | tail -1 | cut -d' ' -f2-)")
+        library="$(find "$libraries" -name "lib$name-*.rlib" -printf '%T@ %p\n' | sort -n | tail -1 | cut -d' ' -f2-)"
+        externs+=(--extern "$name=$library" --extern "$name=${library%.rlib}.rmeta")
     done
-    rustc --edition 2024 -C debuginfo=2 -L "$libraries" "${externs[@]}" --out-dir "$1" "$1/main.rs" "${@:2}"
+    for library in "$libraries"/*/*/out; do
+        externs+=(-L "dependency=$library")
+    done
+    rustc --edition 2024 -C debuginfo=2 "${externs[@]}" --out-dir "$1" "$1/main.rs" "${@:2}"
 }
 
 for count in "${@:-50}"; do

@@ -5,6 +5,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use smallvec::SmallVec;
@@ -26,6 +27,7 @@ const TRACE_STATE: Field = Field::optional(3);
 const IDENTITY: Field = Field::optional(4);
 const BEGUN: Field = Field::optional(5);
 const HOLDERS: Field = Field::optional(6);
+const KEY_LIFETIME: Field = Field::optional(7);
 
 /// The beginnings of labels.
 const WORKER: &str = "worker ";
@@ -56,6 +58,8 @@ struct Contents {
     identity: Option<Arc<str>>,
     work: Work,
     holders: u8,
+    /// In seconds, or zero. It belongs to one call, so nested calls don't inherit it.
+    key_lifetime_s: u32,
     /// The fields of a newer version, which nested calls inherit too.
     unknown: Unknown,
 }
@@ -120,6 +124,19 @@ impl CallChain {
         }
     }
 
+    /// Time for which the call's [derived key](crate::partitions::session::nested) is needed.
+    pub fn key_lifetime(&self) -> Option<Duration> {
+        let seconds = self.0.as_ref()?.key_lifetime_s;
+        (seconds > 0).then(|| Duration::from_secs(seconds.into()))
+    }
+
+    /// Sets [`Self::key_lifetime`]. Only a cluster of 0.2.0 may get it, because 0.1.14 would pass it on to nested calls.
+    pub fn set_key_lifetime(&mut self, lifetime: Duration) {
+        if let Some(contents) = &mut self.0 {
+            Arc::make_mut(contents).key_lifetime_s = lifetime.as_secs().try_into().unwrap_or(u32::MAX);
+        }
+    }
+
     /// True if no handler waits, and the call has neither trace nor identity.
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
@@ -136,6 +153,7 @@ impl CallChain {
             identity: self.identity().cloned(),
             work: self.work(),
             holders: self.holders(),
+            key_lifetime_s: 0,
             unknown: self.0.as_ref().map_or(Unknown::NONE, |chain| chain.unknown.clone()),
         })))
     }
@@ -178,7 +196,9 @@ impl CallChain {
 
     /// Appends the chain as a list of fields.
     pub(crate) fn encode(&self, into: &mut BytesMut) {
-        let Some(Contents { actors, trace, identity, work, holders, unknown }) = self.0.as_deref() else {
+        let Some(Contents { actors, trace, identity, work, holders, key_lifetime_s, unknown }) =
+            self.0.as_deref()
+        else {
             return Unknown::NONE.end_list(into);
         };
 
@@ -200,13 +220,16 @@ impl CallChain {
         if *holders > 0 {
             HOLDERS.put_number((*holders).into(), into);
         }
+        if *key_lifetime_s > 0 {
+            KEY_LIFETIME.put_number((*key_lifetime_s).into(), into);
+        }
         unknown.end_list(into);
     }
 
     /// Reads what [`Self::encode`] wrote.
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, FieldError> {
-        let ([labels, trace, state, identity, begun, holders], unknown) =
-            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY, BEGUN, HOLDERS])?;
+        let ([labels, trace, state, identity, begun, holders, key_lifetime], unknown) =
+            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY, BEGUN, HOLDERS, KEY_LIFETIME])?;
 
         let mut labels = labels.unwrap_or_default();
         let mut actors = SmallVec::new();
@@ -220,7 +243,9 @@ impl CallChain {
         let identity = identity.map(fields::text).transpose()?.map(Arc::from);
         let work = if begun.is_some() { Work::Begun } else { Work::New };
         let holders = holders.map(fields::number).transpose()?.unwrap_or(0).try_into().unwrap_or(u8::MAX);
-        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, work, holders, unknown }))))
+        let key_lifetime_s =
+            key_lifetime.map(fields::number).transpose()?.unwrap_or(0).try_into().unwrap_or(u32::MAX);
+        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, work, holders, key_lifetime_s, unknown }))))
     }
 }
 

@@ -21,6 +21,7 @@ use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::nested;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
 use tumen_core::ids::Epoch;
+use tumen_core::partitions::identity::KeyDigest;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -28,6 +29,7 @@ use tumen_core::partitions::request_stats::RequestOutcome;
 use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::KeyNote;
+use tumen_core::partitions::session::nested::OuterRequest;
 
 use super::body::{Body, PlainBody};
 use super::call_ids::{self, WITH_ID};
@@ -37,6 +39,7 @@ use super::inbox::ReplySender;
 use super::local_reply::LocalReply;
 use super::mailbox::MailboxSlot;
 use super::request_counters::PartitionCounters;
+use crate::call_chain::nested::Outer;
 use crate::caller::CallId;
 use crate::caller::changes::Outside;
 use crate::codec;
@@ -178,6 +181,8 @@ pub struct Delivery {
     pub callers: CallChain,
     /// The note about the call's idempotency key. It is taken when the request begins.
     pub(crate) key_note: Option<Box<KeyNote>>,
+    /// The [key of the note's owner](KeyNote::own_key), once the request has begun.
+    pub(crate) own_key: Option<Box<KeyDigest>>,
     /// The call's routing key, if the sender included it. Boxed, because few messages have one.
     pub(crate) key: Option<Box<Bytes>>,
     /// Set for a cast that travels in a batch.
@@ -259,6 +264,7 @@ impl Delivery {
             arrived_at: None,
             callers: CallChain::EMPTY,
             key_note: None,
+            own_key: None,
             key: None,
             batch_position: None,
             run: None,
@@ -433,6 +439,22 @@ impl Delivery {
         self.set_key(key);
         self.is_cast |= is_cast;
         self.key_note = key_note.map(Box::new);
+    }
+
+    /// Returns the request from which its handler's calls derive their keys, if it has an identity.
+    #[inline]
+    pub(crate) fn outer(&self) -> Option<Outer> {
+        let request = match self.identity? {
+            RequestIdentity::Numbered(numbered) => OuterRequest::Numbered(numbered),
+            RequestIdentity::Keyed(keyed) => {
+                let key = self.own_key.as_deref().unwrap_or(&keyed.key);
+                OuterRequest::Keyed(key.0.to_le_bytes(), self.callers.key_lifetime())
+            }
+        };
+        Some(Outer {
+            request,
+            deadline: (!self.is_cast && self.batch_position.is_none()).then_some(self.deadline),
+        })
     }
 
     /// Unpacks a run of casts, or one cast of a batch. A malformed message keeps its wrapper type, which no actor

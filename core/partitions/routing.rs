@@ -2,7 +2,9 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
+use crate::cluster::deploys::release::Release;
 use crate::cluster::placement::snapshot::{GroupPlan, Snapshot};
+use crate::ids::ClusterId;
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
 use crate::partitioner::{KeyError, Partitioner};
 use crate::partitions::fence::Fence;
@@ -45,6 +47,8 @@ const NO_PRIMARY: u32 = u32::MAX;
 pub struct RoutingTable {
     version: Version,
     generation: Generation,
+    /// Set once all members can derive the keys of nested calls.
+    deriving_cluster: Option<ClusterId>,
     nodes: Box<[NodeBoot]>,
     users: Option<GroupRoutes>,
     names: Option<GroupRoutes>,
@@ -75,6 +79,7 @@ impl Default for RoutingTable {
         Self {
             version: Version::ZERO,
             generation: Generation::ZERO,
+            deriving_cluster: None,
             nodes: [].into(),
             users: None,
             names: None,
@@ -104,6 +109,7 @@ impl RoutingTable {
         Self {
             version: snapshot.version,
             generation: snapshot.generation,
+            deriving_cluster: snapshot.is_at(Release::V0_2_0).then_some(snapshot.cluster),
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
@@ -112,6 +118,11 @@ impl RoutingTable {
                 .map(|member| member.id().clone())
                 .collect(),
         }
+    }
+
+    /// The cluster's id, if its [nested calls](crate::partitions::session::nested) get keys.
+    pub const fn deriving_cluster(&self) -> Option<ClusterId> {
+        self.deriving_cluster
     }
 
     /// The members that are neither away nor lost. Only they can have a lease.

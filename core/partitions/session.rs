@@ -35,6 +35,7 @@ pub mod control;
 pub mod erasure;
 pub mod key_rows;
 pub mod keys;
+pub mod nested;
 pub mod open_requests;
 pub mod resting;
 mod results;

@@ -60,6 +60,7 @@ mod mailboxes;
 mod margin;
 mod names_history;
 mod names_join;
+mod nested_calls;
 mod observer;
 mod open_files;
 mod optional_moves;

@@ -59,6 +59,7 @@ mod message_names;
 mod methods;
 mod moments;
 mod moves;
+mod nested_calls;
 mod one_entity;
 mod optional_moves;
 mod partition_moves;

@@ -25,6 +25,7 @@ use tumen_core::table::collections::ItemChanges;
 
 use super::object::Object;
 use crate::call_chain;
+use crate::call_chain::nested::{self, Outer};
 use crate::caller::changes::{HandlerChanges, Outside};
 use crate::caller::{self, Caller};
 use crate::calls::call_durations::Outcome;
@@ -59,6 +60,7 @@ pub(crate) struct HandlerRun {
     pub(crate) instance: Instance,
     pub(crate) stored: Option<EntityRecord>,
     pub(crate) trigger: Trigger,
+    pub(crate) outer: Option<Outer>,
     /// See [`PerNode::runs_twice`](crate::entities::PerNode::runs_twice).
     pub(crate) runs_twice: bool,
 }
@@ -123,7 +125,7 @@ impl HandlerRun {
     }
 
     async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
-        let Self { mut instance, stored, mut trigger, runs_twice } = self;
+        let Self { mut instance, stored, mut trigger, outer, runs_twice } = self;
         instance.scope().outgoing.incarnation = stored.as_ref().and_then(collection_of);
         instance.scope().outgoing.origins = stored.as_ref().and_then(origin::collection_of);
         let is_reminder = matches!(trigger, Trigger::Reminder(_));
@@ -144,7 +146,7 @@ impl HandlerRun {
 
         if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {
-            let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone());
+            let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone(), outer);
             oversight.run(handler_kind, content, copy.boxed()).await?;
         }
 
@@ -161,7 +163,7 @@ impl HandlerRun {
         // activation.
         let mut unused = Some(entity);
         let ended = {
-            let handler = pin!(handle(oversight, &mut unused, stored, trigger));
+            let handler = pin!(nested::scope(outer, handle(oversight, &mut unused, stored, trigger)));
             oversight.run(handler_kind, content, handler).await
         };
         match ended {
@@ -271,11 +273,17 @@ async fn handle(
 
 /// For tests: runs a handler on a separate object and discards the result. This imitates a primary that fails before
 /// its entry is replicated.
-async fn run_in_vain(kind: &EntityKind, scope: EntityScope, stored: Option<EntityRecord>, trigger: Trigger) {
+async fn run_in_vain(
+    kind: &EntityKind,
+    scope: EntityScope,
+    stored: Option<EntityRecord>,
+    trigger: Trigger,
+    outer: Option<Outer>,
+) {
     if let Ok(mut entity) = kind.code.load(Box::new(scope), stored).await
         && entity.handle(Trigger::Activate).await.is_ok()
     {
-        drop(entity.handle(trigger).await);
+        drop(nested::scope(outer, entity.handle(trigger)).await);
     }
 }
 

@@ -107,6 +107,7 @@ impl EntityHost {
         let callers = self.record_cause(slot, &cause, &mut instance);
         let arrived_at = if let Cause::Call(delivery) = &cause { delivery.arrived_at } else { None };
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
+        let outer = if let Cause::Call(delivery) = &cause { delivery.outer() } else { None };
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_message = matches!(cause, Cause::SentMessage(_) | Cause::Call(_));
@@ -123,7 +124,7 @@ impl EntityHost {
         let noting = self.suspects.crashes().is_alert().then_some(noting);
         let oversight =
             Oversight { supervised: self.partition.supervised.clone(), kind, id, arrived_at, gate, noting };
-        let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
+        let mut handler = HandlerRun { instance, stored, trigger, outer, runs_twice }
             .run(Running { slot, lane }, oversight, callers, caller)
             .boxed();
 

@@ -80,6 +80,10 @@ impl Router {
             callers.set_begun();
         }
 
+        if let Some(lifetime) = call.key_details.and_then(|details| details.lifetime) {
+            callers.set_key_lifetime(lifetime);
+        }
+
         let extras = extras_of(call, callers);
         let id = call.number.map(|number| self.shared.call_ids.id_of(number));
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {

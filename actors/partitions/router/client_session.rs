@@ -34,6 +34,7 @@ use tumen_core::partitions::session::client::{
     Action, Attempt, AttemptFailure, RequestTicket, SessionClient,
 };
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::keys::KeyConflict;
 use tumen_core::partitions::session::resting::seed_for_casts;
 use tumen_core::{MonotonicTime, SortedMap};
 
@@ -53,6 +54,9 @@ use crate::{clock, codec};
 const CLIENT_SESSIONS_MAX: usize = 1 << 18;
 /// Timeout for one attempt to open a session. After it, the router checks whether a caller is still waiting.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
+
+const OTHER_CONTENT: &str = "this handler runs a second time for its request, and its first run has made this call with other \
+    content, which may have taken effect; compute a call's content only from the request and the state, without the time or a random number";
 
 /// The requests that share a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,7 +105,7 @@ impl Router {
     /// Returns a request number if the call needs one and need not wait for it.
     pub(super) fn try_acquire_slot(&self, call: &Call<'_>) -> Option<NumberedSlot<'_>> {
         let partition = self.partition_of_target(&call.target)?;
-        if call.options.idempotency_key.is_some() {
+        if call.options.idempotency_key.is_some() || self.is_nested(call) {
             return None;
         }
         self.try_acquire_slot_for(self.session_use(call, partition))
@@ -158,15 +162,24 @@ impl Router {
         mut first_try: Option<NumberedAttempt<'a>>,
         lost_runs: &mut u32,
     ) -> Reply {
+        if first_try.is_none()
+            && let Some((key, details)) = self.derive_key(call)
+        {
+            let keyed = Keyed { key, fingerprint: details.fingerprint };
+            let call = Call { body: call.body.clone(), key_details: Some(&details), ..*call };
+            let reply = self.send_keyed(&call, keyed, deadline, lost_runs).await;
+            if KeyConflict::of(&reply).is_some() {
+                return Err(CallError::WorkerFailed(OTHER_CONTENT.into()));
+            }
+            return reply;
+        }
+
         if let Some(key) = call.options.idempotency_key {
-            let tracked = TrackedIdentity::Keyed(match call.key_details {
+            let keyed = match call.key_details {
                 Some(details) => Keyed { key: key.digest(), fingerprint: details.fingerprint },
                 None => Keyed::with_digest(key.digest(), call.message, &call.body),
-            });
-            return match self.send_until_known(call, tracked, deadline, None, lost_runs).await {
-                CallOutcome::Reply(reply) => reply,
-                CallOutcome::RetryInNewSession => Err(CallError::NotReady),
             };
+            return self.send_keyed(call, keyed, deadline, lost_runs).await;
         }
 
         loop {
@@ -183,6 +196,19 @@ impl Router {
                 CallOutcome::Reply(reply) => return reply,
                 CallOutcome::RetryInNewSession => {}
             }
+        }
+    }
+
+    async fn send_keyed(
+        &self,
+        call: &Call<'_>,
+        keyed: Keyed,
+        deadline: Deadline,
+        lost_runs: &mut u32,
+    ) -> Reply {
+        match self.send_until_known(call, TrackedIdentity::Keyed(keyed), deadline, None, lost_runs).await {
+            CallOutcome::Reply(reply) => reply,
+            CallOutcome::RetryInNewSession => Err(CallError::NotReady),
         }
     }
 

@@ -1,5 +1,8 @@
 //! Calls whose idempotency key has a note, by which the primary knows the key's owner and the content of the message.
 
+use std::borrow::Cow;
+use std::time::Duration;
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -7,11 +10,12 @@ use tumen_core::entities::messages::requests::{Posted, SEND};
 use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::content::Digest;
-use tumen_core::partitions::identity::{Fingerprint, LogPosition};
+use tumen_core::partitions::identity::{Fingerprint, KeyDigest, LogPosition};
 use tumen_core::partitions::request::{MessageId, Reply};
-use tumen_core::partitions::session::keys::{KeyNote, sent_kind};
+use tumen_core::partitions::session::keys::{KeyNote, owner_of, sent_kind};
 
 use super::{Call, CallOptions, Router, Target};
+use crate::call_chain::nested;
 use crate::codec;
 
 /// A message for a call with an idempotency key.
@@ -31,6 +35,8 @@ pub struct KeyedMessage {
 pub(super) struct KeyDetails {
     pub(super) note: KeyNote,
     pub(super) fingerprint: Fingerprint,
+    /// Set for a derived key that is needed for less time than a client's.
+    pub(super) lifetime: Option<Duration>,
 }
 
 impl Router {
@@ -46,32 +52,18 @@ impl Router {
         mut options: CallOptions,
         position: Option<&Mutex<LogPosition>>,
     ) -> Reply {
-        let kinds = &self.shared.kinds.users;
-        let sent_to;
-        let described;
-        let kind = match id {
-            SEND => {
-                let posted = codec::decode_borrowed::<Posted<'_>>(&body).ok();
-                sent_to = posted.and_then(|posted| split_id(posted.to)).map(|(kind, _)| sent_kind(kind));
-                sent_to.as_deref()
+        let kind = match self.owning_kind(id, &body) {
+            Some(kind) => kind,
+            None => {
+                let begun = Instant::now();
+                let described = self.describe(target, id, options).await?;
+                options.within = options.within.saturating_sub(begun.elapsed());
+                described.map(|description| description.kind.to_string()).unwrap_or_default().into()
             }
-            CALL => Envelope::decode(&body).map(|envelope| envelope.kind),
-            _ => match kinds.index_for(id) {
-                Some(at) => kinds.iter().nth(at).map(|kind| kind.name.as_str()),
-                None => {
-                    let begun = Instant::now();
-                    described = self.describe(target, id, options).await?;
-                    options.within = options.within.saturating_sub(begun.elapsed());
-                    described.as_ref().map(|description| description.kind.as_str())
-                }
-            },
         };
-
-        let key = match target {
-            Target::Key(key) | Target::SentKey(key) => key,
-            Target::Partition(_) | Target::Cast(_) => &[],
-        };
-        let details = KeyDetails { note: KeyNote::new(kind.unwrap_or_default(), key, digest), fingerprint };
+        let details =
+            KeyDetails { note: KeyNote::new(&kind, key_of(target), digest), fingerprint, lifetime: None };
+        drop(kind);
 
         self.execute(Call {
             target,
@@ -83,5 +75,62 @@ impl Router {
             number: None,
         })
         .await
+    }
+
+    /// Returns the kind that owns the key of a call, unless this node doesn't know the message.
+    fn owning_kind<'a>(&'a self, id: MessageId, body: &'a [u8]) -> Option<Cow<'a, str>> {
+        let kinds = &self.shared.kinds.users;
+        Some(match id {
+            SEND => {
+                let posted = codec::decode_borrowed::<Posted<'_>>(body).ok();
+                posted
+                    .and_then(|posted| split_id(posted.to))
+                    .map(|(kind, _)| sent_kind(kind))
+                    .unwrap_or_default()
+                    .into()
+            }
+            CALL => Envelope::decode(body).map(|envelope| envelope.kind).unwrap_or_default().into(),
+            _ => kinds.iter().nth(kinds.index_for(id)?)?.name.as_str().into(),
+        })
+    }
+
+    /// Returns true if a call that is applied once gets its key from the request of the running handler.
+    #[inline]
+    pub(super) fn is_nested(&self, call: &Call<'_>) -> bool {
+        nested::is_in_scope()
+            && call.options.idempotency_key.is_none()
+            && call.is_from_application()
+            && !matches!(call.target, Target::Cast(_))
+            && self.shared.routing_table.load().deriving_cluster().is_some()
+    }
+
+    /// Returns the key of a nested call, and what is sent with it.
+    pub(super) fn derive_key(&self, call: &Call<'_>) -> Option<(KeyDigest, KeyDetails)> {
+        let cluster = self.shared.routing_table.load().deriving_cluster().filter(|_| self.is_nested(call))?;
+        // Not every node knows the kind of a worker, but the method implies it.
+        let is_for_entity = matches!(call.message, CALL | SEND);
+        let kind = self.owning_kind(call.message, &call.body).filter(|_| is_for_entity).unwrap_or_default();
+        let key = key_of(call.target);
+
+        // Calls of different methods are numbered apart, so their order doesn't matter.
+        let method = match call.message {
+            CALL => Envelope::decode(&call.body)?.message,
+            other => other,
+        };
+        let owner = match call.target {
+            Target::Partition(partition) => partition.index.into(),
+            _ => owner_of(&kind, key),
+        };
+        let (derived, lifetime) = nested::next_key(cluster, u128::from(owner) << 64 | u128::from(method.0))?;
+
+        let note = KeyNote::new(&kind, key, Digest::of_bytes(&call.body));
+        Some((derived, KeyDetails { note, fingerprint: Fingerprint::of(call.message, &call.body), lifetime }))
+    }
+}
+
+const fn key_of(target: Target<'_>) -> &[u8] {
+    match target {
+        Target::Key(key) | Target::SentKey(key) => key,
+        Target::Partition(_) | Target::Cast(_) => &[],
     }
 }

@@ -39,11 +39,21 @@ pub(super) struct Keys<'a> {
 
 impl LoggedRows {
     /// Begins the overlay of an epoch with the entries that the state has not applied yet.
-    pub(super) fn begin(state: &ReplicatedState, entries: &[(LogPosition, LogEntry)]) -> Self {
+    pub(super) fn begin(
+        state: &ReplicatedState,
+        entries: &[(LogPosition, LogEntry)],
+        retention: Duration,
+    ) -> Self {
         let overlay = state.table().begin_overlay();
         let kinds = state.table_kinds().clone();
         entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry)));
-        let clock = KeyClock::after(overlay.table().read().key_time());
+        let reader = overlay.table().read();
+        let mut clock = KeyClock::after(reader.key_time());
+        // Keys with a short life are dated back.
+        if reader.keys_at_end().next().is_none() {
+            clock.make_room_for(retention);
+        }
+        drop(reader);
         Self { overlay, kinds, clock, by_owner: None }
     }
 

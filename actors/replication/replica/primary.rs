@@ -206,7 +206,7 @@ impl PrimaryState {
         unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
         self.sessions = Some(sessions);
         self.previous_epoch = Some(last_epoch_with_data(replica_log));
-        self.rows = Some(LoggedRows::begin(state, &unapplied));
+        self.rows = Some(LoggedRows::begin(state, &unapplied, self.key_retention));
         self.phase_progress = Some(PhaseProgress::at(self.logic.quorum_index()));
     }
 
@@ -266,7 +266,9 @@ impl PrimaryState {
         }
 
         let Some(delivery) = delivery else { return Ok(()) };
-        let Delivery { identity: Some(identity), key_note, .. } = delivery else { return Ok(()) };
+        let Delivery { identity: Some(identity), key_note, own_key, callers, .. } = delivery else {
+            return Ok(());
+        };
         let Some(sessions) = &self.sessions else { return Ok(()) };
         let Some(rows) = &self.rows else { return Ok(()) };
 
@@ -274,7 +276,11 @@ impl PrimaryState {
         let verdict = match &mut *identity {
             RequestIdentity::Keyed(keyed) => {
                 let keys = rows.keys();
-                let note = key_note.take().map(|note| *note);
+                let mut note = key_note.take().map(|note| *note);
+                if let Some(note) = &mut note {
+                    note.set_lifetime(callers.key_lifetime());
+                    *own_key = Some(Box::new(note.own_key(keyed.key)));
+                }
                 let checked = self.open_requests.check_keyed(sessions, &keys, commit_index, *keyed, note);
                 let verdict;
                 (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;

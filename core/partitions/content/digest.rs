@@ -46,6 +46,11 @@ impl Content {
 }
 
 impl Digest {
+    /// Returns the digest of a message of which only the bytes are known.
+    pub fn of_bytes(bytes: &[u8]) -> Self {
+        Self { root: XxHash3_64::oneshot(bytes), source: 0, fields: Vec::new() }
+    }
+
     /// Adds the text from which the message was read. The same text is the same message, even if reading it fills a field
     /// with the time or a random id.
     #[must_use]

@@ -14,6 +14,7 @@
 //! key is never found.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::time::Duration;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
@@ -40,6 +41,8 @@ pub struct KeyNote {
     rival: Option<u64>,
     /// Identity of the message that the request stores. Only the primary sets it, for the key's row.
     pub(super) message: Option<u128>,
+    /// Set if the key is [derived](super::nested), and needed only for this time. Only the primary sets it.
+    pub(super) lifetime: Option<Duration>,
 }
 
 /// Returns the kind under which the messages that are sent to a kind of entity own their keys. It differs from that of calls,
@@ -62,7 +65,17 @@ impl KeyNote {
     /// Creates the note for a call to this kind of entity or worker. `key` is the key of the call, and empty if the call
     /// goes to a partition.
     pub fn new(kind: &str, key: &[u8], digest: Digest) -> Self {
-        Self { owner: owner_of(kind, key), digest, rival: None, message: None }
+        Self { owner: owner_of(kind, key), digest, rival: None, message: None, lifetime: None }
+    }
+
+    /// Returns a digest of this key that no other owner's key has.
+    pub fn own_key(&self, key: KeyDigest) -> KeyDigest {
+        derived_key(key, &self.owner.to_le_bytes())
+    }
+
+    /// Lets the key expire after this time, if that is earlier than other keys do.
+    pub const fn set_lifetime(&mut self, lifetime: Option<Duration>) {
+        self.lifetime = lifetime;
     }
 
     /// Forbids using one idempotency key both for a call to this entity and for a message that is sent to it.
@@ -94,6 +107,7 @@ impl KeyNote {
             digest: Digest::decode(bytes)?,
             rival: None,
             message: None,
+            lifetime: None,
         })
     }
 
@@ -109,7 +123,7 @@ impl KeyNote {
         request: Keyed,
         first_use: impl Fn(KeyDigest) -> Option<FirstUse>,
     ) -> Result<Keyed, KeyConflict> {
-        let own_key = derived_key(request.key, &self.owner.to_le_bytes());
+        let own_key = self.own_key(request.key);
         let has_used = |owner: u64, first: &Option<FirstUse>| {
             matches!(first, Some(FirstUse::Noted(_, note)) if note.owner == owner)
                 || first_use(derived_key(request.key, &owner.to_le_bytes())).is_some()

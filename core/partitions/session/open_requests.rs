@@ -215,6 +215,10 @@ impl OpenRequests {
         reply: Option<&Reply>,
     ) -> Option<Row> {
         let note = self.running_notes.get(&keyed.key).map(|(_, note)| note);
+        // Keys expire in the order of their times, so one with a short life is dated back.
+        let unneeded =
+            note.and_then(|note| self.limits.key_age.checked_sub(note.lifetime?)).unwrap_or_default();
+        let time = time.saturating_sub(u64::try_from(unneeded.as_millis()).unwrap_or(u64::MAX));
         let row = || KeyRow::encode(time, keyed, note, position, reply);
         (!sessions.keys.contains_key(&keyed.key)).then(row)
     }

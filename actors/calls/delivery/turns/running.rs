@@ -145,6 +145,7 @@ impl Turn<'_> {
         let handled = {
             // A query runs inside `begin`, so `begin` has to be part of the supervised future too.
             let handler = pin!(async {
+                let outer = delivery.outer();
                 let callers = &delivery.callers;
                 let request = Request {
                     message: delivery.message,
@@ -153,7 +154,7 @@ impl Turn<'_> {
                     is_cast: delivery.is_cast,
                 };
                 let handler = handlers.begin(request, Input::new(body, delivery.plain.as_mut()));
-                call_chain::called_by(callers, handler).await
+                call_chain::nested::scope(outer, call_chain::called_by(callers, handler)).await
             });
             let handler = caller::scope(caller, &mut changes, handler);
             let mut run = self
