@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use tumen_core::ids::name::Shown;
 
 /// Character at the beginning of a file that indicates its encoding. It is not a part of the text.
 pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -79,10 +80,9 @@ pub(crate) fn visible(text: &str) -> String {
     if text.trim() != text || text.contains(is_invisible) { format!("{text:?}") } else { text.to_owned() }
 }
 
-/// Returns bytes, such as those of a name, as text. If they are not valid UTF-8, each byte that is not printable ASCII is
-/// written as `\xNN`.
+/// Returns bytes, such as those of a name, as text. If they are not valid UTF-8, they are [escaped](Shown).
 pub(crate) fn text_of(bytes: &[u8]) -> String {
-    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+    std::str::from_utf8(bytes).map_or_else(|_| Shown(bytes).to_string(), str::to_owned)
 }
 
 #[cfg(test)]

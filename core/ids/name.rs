@@ -15,6 +15,9 @@ pub const NAME_LEN_MAX: usize = 1024;
 /// Maximum length of a name that is stored inline, in bytes. With this limit a [`Name`] takes three words.
 const SHORT_LEN_MAX: usize = 22;
 
+/// Length of `\xNN`.
+const ESCAPE_LEN: usize = 4;
+
 /// A name in the registry: 1 to [`NAME_LEN_MAX`] bytes, which are often text. Names are ordered by their
 /// bytes, and are cheap to clone.
 ///
@@ -49,6 +52,18 @@ impl Name {
             1..=NAME_LEN_MAX => Ok(Self(Bytes::Long(name.into()))),
             len => Err(NameLenError(len)),
         }
+    }
+
+    /// Returns the name that is [displayed](Shown) as this text.
+    pub fn from_shown(text: &str) -> Option<Self> {
+        let mut bytes = Vec::new();
+        let mut rest = text.as_bytes();
+        while let Some(first) = rest.first() {
+            let (byte, len) = escaped_byte(rest).map_or((*first, 1), |byte| (byte, ESCAPE_LEN));
+            bytes.push(byte);
+            rest = &rest[len..];
+        }
+        Self::new(bytes).ok()
     }
 
     /// Bytes of the name.
@@ -105,14 +120,49 @@ impl Borrow<[u8]> for Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.as_bytes().escape_ascii())
+        Shown(self.as_bytes()).fmt(f)
     }
 }
 
 impl fmt::Debug for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.as_bytes().escape_ascii())
+        write!(f, "\"{self}\"")
     }
+}
+
+/// Displays bytes as text. Control characters and bytes that aren't UTF-8 become `\xNN`, and so does a backslash that would
+/// read as such an escape.
+#[derive(Clone, Copy, Debug)]
+pub struct Shown<'a>(pub &'a [u8]);
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let escape = |f: &mut fmt::Formatter<'_>, bytes: &[u8]| {
+            bytes.iter().try_for_each(|byte| write!(f, "\\x{byte:02x}"))
+        };
+        for chunk in self.0.utf8_chunks() {
+            let mut rest = chunk.valid();
+            while let Some(at) = rest.find(|it: char| it.is_control() || it == '\\') {
+                let (special, after) = rest[at..].split_at(rest[at..].ceil_char_boundary(1));
+                f.write_str(&rest[..at])?;
+                if special == "\\" && escaped_byte(&rest.as_bytes()[at..]).is_none() {
+                    f.write_str(special)?;
+                } else {
+                    escape(f, special.as_bytes())?;
+                }
+                rest = after;
+            }
+            f.write_str(rest)?;
+            escape(f, chunk.invalid())?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the byte whose escape begins the text.
+fn escaped_byte(text: &[u8]) -> Option<u8> {
+    let [b'\\', b'x', high, low, ..] = *text else { return None };
+    u8::try_from(char::from(high).to_digit(16)? << 4 | char::from(low).to_digit(16)?).ok()
 }
 
 impl Serialize for Name {
@@ -179,6 +229,21 @@ mod tests {
         let mut hashed = Hashed::default();
         it.hash(&mut hashed);
         hashed.0
+    }
+
+    #[test]
+    fn a_name_is_shown_as_text_and_found_by_it() {
+        for (bytes, text) in [
+            ("Иван \"O'Neil\"".as_bytes(), "Иван \"O'Neil\""),
+            (br"C:\temp\x", r"C:\temp\x"),
+            (br"\x41", r"\x5cx41"),
+            (b"a\n\\\xff", r"a\x0a\\xff"),
+            ("\u{85}".as_bytes(), r"\xc2\x85"),
+        ] {
+            let name = Name::new(bytes).unwrap();
+            assert_eq!(name.to_string(), text);
+            assert_eq!(Name::from_shown(text), Some(name));
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entities::WORKER_KIND;
 use crate::ids::name::Name;
+use crate::ids::name::Shown;
 use crate::ids::{Kind, PartitionId};
 use crate::partitions::request::MessageId;
 
@@ -114,7 +115,7 @@ impl fmt::Display for ActorName {
             _ if name.is_empty() => write!(f, "{role} {kind}"),
             Role::Worker => write!(f, "worker {kind} of {name}"),
             // A client chooses the key, and must not be able to inject a line into the log.
-            Role::Entity => write!(f, "entity {kind}/{}", name.escape_debug()),
+            Role::Entity => write!(f, "entity {kind}/{}", Shown(name.as_bytes())),
             Role::Child | Role::Singleton | Role::Callback => write!(f, "{role} {name} (kind {kind})"),
         }
     }

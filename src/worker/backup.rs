@@ -12,6 +12,7 @@ use tumen_actors::calls::body::Input;
 use tumen_actors::table::{Scanned, Table};
 use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::encoding::{self, Encoding};
+use tumen_core::ids::name::Shown;
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Row;
@@ -123,7 +124,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     let mut before: Option<Vec<u8>> = None;
     for (key, change) in worker.parts(&after) {
         if before.as_ref().is_some_and(|before| *before >= key) {
-            let key = key.escape_ascii();
+            let key = Shown(key);
             return Err(rejected(format!(
                 "Backup::parts returns the key \"{key}\" after a greater or equal one"
             )));
@@ -135,7 +136,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         }
 
         let change = store(&change)
-            .map_err(|err| rejected(format!("the change for the key \"{}\" {err}", key.escape_ascii())))?;
+            .map_err(|err| rejected(format!("the change for the key \"{}\" {err}", Shown(key))))?;
         let len = key.len() + change.len();
         if len > capacity && !page.parts.is_empty() {
             page.more = true;

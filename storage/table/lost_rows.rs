@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::is_index;
+use tumen_core::ids::name::Shown;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, Row, Write};
 
@@ -175,8 +176,8 @@ impl Comparison<'_> {
 fn name_of(key: &[u8]) -> String {
     match (cell::collection_of(key), key) {
         (Some(id), _) => format!("items of collection {id}"),
-        (None, [cell::ENTITY, id @ ..]) => format!("entity \"{}\"", id.escape_ascii()),
-        (None, _) => format!("key \"{}\"", key.get(1..).unwrap_or_default().escape_ascii()),
+        (None, [cell::ENTITY, id @ ..]) => format!("entity \"{}\"", Shown(id)),
+        (None, _) => format!("key \"{}\"", Shown(key.get(1..).unwrap_or_default())),
     }
 }
 

@@ -125,7 +125,7 @@ async fn restarts_and_errors_outlive_an_instance_and_a_silent_node_hides_no_othe
     node.admin().move_child("é").await.unwrap();
     sleep(2 * SECOND).await;
     let all = tree(&cluster, "").await;
-    let moved = all.find(r"\xc3\xa9").unwrap();
+    let moved = all.find("é").unwrap();
     assert!(moved.restarts == 1 && moved.last_error.as_ref().unwrap().contains("is broken"), "{moved:?}");
     assert_eq!(all.find("frail").unwrap().trouble, Some(Trouble::GivenUp));
     let host = cluster.node(cluster.primary_of("a"));

@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
 
-import { freeAddresses } from "./cluster.js";
+import { freeAddresses, startCluster } from "./cluster.js";
 import { checkViews, eventually, open, shows, start } from "./support.js";
 
 const get = async (url) => (await fetch(url)).json();
@@ -64,7 +64,7 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   await shows(page, "reasons", /node-1 is lost\s+Start the node again/);
   await shows(page, "margin", /^One more failure would stop the cluster.*\nReason: the majority of 3 voters/);
   await shows(page, "timeline", /Failover of \d+ partitions from node-1/);
-  await shows(page, "results", /(running\s+node-[23].*){3}/s);
+  await shows(page, "results", /(running[^\t]*\s+node-[23].*){3}/s);
   await audited();
   await shows(page, "bank-total", /[1-9][\d,]* under way/);
   await checkViews(page, "3-nodes");
@@ -114,8 +114,8 @@ test("the observer shows a crashed loop, a restarted singleton and a stuck one",
   await checkViews(page, "observer");
   await shows(page, "tree", /did not return within 20s/);
   await page.getByLabel("Filter actors").fill("mailer");
-  await shows(page, "tree", /^(?!.*reporter).*singleton echo × 1.*mailer/s);
-  await press("singleton echo");
+  await shows(page, "tree", /^(?!.*reporter).*child echo × 1.*mailer/s);
+  await press("child echo");
   await shows(page, "tree", /^(?!.*mailer)/s);
   assert.deepEqual(page.faults, []);
 });
@@ -138,13 +138,15 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
   assert.ok(await page.isHidden("#playground") && await page.isHidden("#bank"));
   await page.selectOption("#subject", "Configuration");
   await send("PUT", "config/limit", "18446744073709551615");
-  await shows(page, "results", /limit\s+18446744073709551615/);
+  await shows(page, "results", /limit\s+configuration, version \d+\s+18446744073709551615/);
   await page.selectOption("#subject", "Settings of this node");
-  await shows(page, "results", /http_token\s+redacted/);
+  await shows(page, "results", /http_token\s+setting\s+redacted/);
   await page.selectOption("#subject", "Entities: stock");
   await shows(page, "found", /^2 results/);
-  await page.fill("#prefix", "<img ");
-  await shows(page, "found", /^1 result/);
+  await page.selectOption("#subject", "All subjects");
+  await page.fill("#prefix", "  <img ");
+  await shows(page, "results", /entity stock.*<img\s+key of a worker or store\s+partition-\d+\s+node-1/s);
+  await shows(page, "found", /^2 results\.$/);
   await page.locator("#results").getByRole("button", { name: markup }).click();
   await shows(page, "entity", /"left": 7/);
   await shows(page, "entity-facts", /Node\s+node-1\s+Partition\s+partition-\d+\s+Size\s+[1-9]\d* bytes\s+Waiting messages\s+0\s+Reminders\s+none/);
@@ -152,6 +154,7 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
     await send("POST", `entities/stock/${encodeURIComponent(markup)}/supply`, '{"count": 1}');
     assert.ok((await page.innerText("#top tbody tr")).startsWith(markup));
   });
+  await shows(page, "entity", /"left": ([89]|\d\d)/);
   await shows(page, "top", /stock\s+node-1\s+\d/);
   await page.selectOption("#top-list", "Methods");
   await eventually(async () => {
@@ -165,8 +168,17 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
 
   node.kill("SIGSTOP");
   await shows(page, "connection", /the node is silent/);
+  for (const id of ["health", "observer", "busiest", "nodes-panel", "search-panel", "entity-panel"]) {
+    await shows(page, id, /Not up to date: .*last current \d+ s ago/);
+  }
+  assert.doesNotMatch(await page.innerText("#health"), /Everything is served/);
+  await checkViews(page, "stale");
   node.kill("SIGCONT");
   await shows(page, "status", /healthy/);
+  await eventually(async () => assert.equal(await page.locator(".stale").count(), 0));
+
+  await page.goto(`${url}dashboard/`);
+  await shows(page, "nodes", /node-1/);
   assert.deepEqual(page.faults, []);
 });
 
@@ -208,10 +220,13 @@ const madeUpTop = (url) => ({
 
 const MADE_UP_PROJECTION = { name: "cart.sales", lag_ms: 2500, waiting: 1200, failing: 3, started: 60, partitions: 64, reason: "it is starting over" };
 
-/** Opens the page of a made-up node. `stream` answers each request for its frames. */
-async function openMadeUp(t, stream) {
+/** Opens the page of a made-up node. `stream` answers each request for its frames, and `routes` those for their paths. */
+async function openMadeUp(t, stream, routes = {}) {
   const [server, address] = await listen(({ url }, response) => {
-    if (url.startsWith("/singletons")) return response.end('{"children": []}');
+    const route = routes[url.split("?")[0]];
+    if (route) return route(response);
+    if (url.startsWith("/config")) return response.end('{"values": []}');
+    if (url.startsWith("/children")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
     if (url.startsWith("/cluster/jobs")) return response.end('{"jobs": []}');
     if (url.startsWith("/cluster/margin")) return response.end('{"message": "any one zone may stop"}');
@@ -230,13 +245,18 @@ async function openMadeUp(t, stream) {
 
 const sendFrame = (response, frame) => response.write(`data: ${JSON.stringify(frame)}\n\n`);
 
+/** Sends the frame that `frameAt` returns for each second. */
+const eachSecond = (frameAt) => (response) => {
+  let seconds = 0;
+  const timer = setInterval(() => sendFrame(response, frameAt(seconds++)), 1000);
+  response.on("close", () => clearInterval(timer));
+};
+
 test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => {
   const refusals = [410, 503];
   const page = await openMadeUp(t, (response) => {
     if (refusals.length > 0) return response.writeHead(refusals.shift()).end();
-    let seconds = 0;
-    const timer = setInterval(() => sendFrame(response, frameOf100Nodes(seconds++)), 1000);
-    response.on("close", () => clearInterval(timer));
+    eachSecond(frameOf100Nodes)(response);
   });
   await shows(page, "rate", /99,000 in all/);
   await shows(page, "rate-chart", /^100,000\s+50,000\s+0\s+\d+ s ago\s+\d+ s ago\s+now$/);
@@ -284,6 +304,96 @@ test("a failover has its arrow although a frame has shown the primary as lost", 
   assert.deepEqual(page.faults, []);
 });
 
+function healthyFrame(seconds) {
+  const frame = frameOf100Nodes(seconds);
+  const nodes = frame.cluster.nodes.slice(0, 3);
+  return { ...frame, cluster: { ...frame.cluster, nodes }, map: [], health: { ...frame.health, status: "healthy", reasons: [] } };
+}
+
+test("a panel says so if its response has a caveat, fails or is late", async (t) => {
+  const name = `Иван "${"long-".repeat(20)}" 17`;
+  const children = [{ name, kind: "cart", state: "running", node: "node-2", restarts: 0 }];
+  const routes = {
+    "/children": (response) => response.setHeader("x-tumen-caveat", "cut_off").end(JSON.stringify({ children })),
+    "/cluster/jobs": (response) => response.writeHead(503).end('{"error": {"message": "no directory"}}'),
+    "/cluster/tree": () => {},
+  };
+  const page = await openMadeUp(t, eachSecond(healthyFrame), routes);
+  await shows(page, "search-panel", /Not up to date: this node cannot reach a majority.*Иван "long.*….*" 17\s+child cart\s+running/s);
+  assert.equal(await page.getAttribute("#results [title]", "title"), name);
+  await shows(page, "jobs", /Not up to date: no directory/);
+  assert.ok(await page.isVisible("#jobs"));
+  await shows(page, "observer", /Not up to date: the node is slow/);
+  assert.deepEqual(page.faults, []);
+});
+
+test("a node without a report is not up, and the cluster is not healthy", async (t) => {
+  let reporting = ["node-1"];
+  const frameAt = (seconds) => {
+    const frame = healthyFrame(seconds);
+    return { ...frame, loads: Object.fromEntries(reporting.map((name) => [name, frame.loads[name]])) };
+  };
+  const page = await openMadeUp(t, eachSecond(frameAt));
+  await shows(page, "health", /1\/3 nodes up.*no report from node-2 and 1 other node/s);
+  await shows(page, "status", /unknown/);
+
+  reporting = ["node-1", "node-2", "node-3"];
+  await shows(page, "health", /3\/3 nodes up.*Everything is served/s);
+  await shows(page, "status", /healthy/);
+});
+
+test("failing jobs come first, with their last run, and a phone shows their error", async (t) => {
+  const job = { form: "scheduled", schedule: "every 1 h", shards: null, nodes: ["node-1"], last_success_ms: null, next_run_ms: null, now_ms: 9000 };
+  const last_error = `shard 3: ${"the upstream has rejected the connection; ".repeat(3)}`;
+  const jobs = [
+    { ...job, name: "a-nightly-report-for-all-customers", state: "idle", last_error: null, history: [] },
+    { ...job, name: "z", state: "failing", last_error, history: [{ end_ms: 2000, outcome: "node_lost" }] },
+  ];
+  const page = await openMadeUp(t, eachSecond(healthyFrame), { "/cluster/jobs": (response) => response.end(JSON.stringify({ jobs })) });
+  await shows(page, "jobs-table", /z\s+failing\s+shard 3.*node lost 7 s ago.*a-nightly/s);
+
+  await page.setViewportSize({ width: 375, height: 900 });
+  const [{ x, width }, frame] = [await page.locator("#jobs-table td").first().boundingBox(), await page.locator("#jobs .scroll").boundingBox()];
+  assert.ok(x + width <= frame.x + frame.width);
+});
+
+test("the login form returns after a token with the wrong role, and after a revoked one", async (t) => {
+  let status = 403;
+  let stream;
+  const page = await openMadeUp(t, (response) => {
+    if (status !== 200) return response.writeHead(status).end('{"error": {"message": "it lacks the role read"}}');
+    eachSecond(healthyFrame)((stream = response));
+  });
+  await shows(page, "connection", /lacks the role read/);
+  await page.reload();
+
+  status = 200;
+  await page.getByLabel("HTTP token").fill("a-token");
+  await page.keyboard.press("Enter");
+  await shows(page, "nodes", /node-1/);
+
+  status = 401;
+  stream.destroy();
+  await page.locator("#login").waitFor();
+  assert.ok(await page.isHidden("#panels"));
+});
+
+test("a restarted node lists no event from before its start", async (t) => {
+  const cluster = await startCluster(t, "cart");
+  assert.ok((await fetch(`${cluster.urls[0]}config/limit`, { method: "PUT", body: "7" })).ok);
+  for (const at of [2, 1, 0]) await cluster.end(at, "SIGKILL");
+  cluster.launch(0);
+  await eventually(() => get(`${cluster.urls[0]}health`));
+
+  const page = await open(t, cluster.urls[0]);
+  await shows(page, "status", /critical/);
+  await shows(page, "nodes-panel", /Not up to date/);
+  assert.doesNotMatch(await page.innerText("#timeline"), /is up|changed/);
+  for (const at of [1, 2]) cluster.launch(at);
+  await shows(page, "timeline", /node-1 is up/);
+  assert.doesNotMatch(await page.innerText("#timeline"), /Configuration/);
+});
+
 test("every health reason has advice", () => {
   const codes = source("core/cluster/health/reason.rs").match(/fn code\(.*?\n {4}}/s)[0].match(/(?<=")\w+(?=")/g);
   assert.deepEqual(codes.filter((code) => !source("src/http/health/console/health.js").includes(` ${code}: "`)), []);
@@ -298,7 +408,7 @@ test("the table of jobs marks a failing job, and follows the commands", async (t
   const exitCode = async (...args) => (await once(start(t, "tumen", ["jobs", ...args, "--http", http]), "exit"))[0];
   await eventually(async () => assert.equal((await get(`http://${http}/cluster/jobs/job`)).state, "idle"));
   const page = await open(t, `http://${http}/`);
-  await shows(page, "jobs-table", /job\s+every 1 h\s+idle/);
+  await shows(page, "jobs-table", /job\s+idle.*every 1 h/s);
 
   writeFileSync(variables.BEHAVIOUR, "fail");
   assert.equal(await exitCode("run", "job", "--wait"), 1);
@@ -309,7 +419,7 @@ test("the table of jobs marks a failing job, and follows the commands", async (t
 
   rmSync(variables.BEHAVIOUR);
   assert.equal(await exitCode("run", "job", "--wait"), 0);
-  await shows(page, "jobs-table", /idle.*\d+ s ago/s);
+  await shows(page, "jobs-table", /idle\s+succeeded \d+ s ago/s);
   assert.equal(await exitCode("pause", "job"), 0);
   await shows(page, "jobs-table", /paused/);
   assert.deepEqual(page.faults, []);

@@ -124,11 +124,9 @@ async fn a_payment_whose_node_is_killed_is_made_once_and_its_keys_expire_soon() 
     assert_eq!(client.entity::<Till>(&payee).balance().await.unwrap(), 30);
 
     let operator = Operator::at(&cluster, cluster.number_of(client.name()));
-    let has_keys =
-        async || operator.json("GET /cluster/storage", "").await.to_string().contains("tumen.keys");
-    assert!(has_keys().await);
+    assert_eq!(operator.back_up().await.keys.lines().count(), 5);
     cluster.advance(200 * SECOND).await;
-    assert!(!has_keys().await);
+    assert_eq!(operator.back_up().await.keys, "");
 }
 
 #[tokio::test(start_paused = true)]

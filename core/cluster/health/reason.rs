@@ -757,13 +757,9 @@ pub(super) struct ReasonKey {
 impl fmt::Display for Reason {
     /// Text for people, with the most important numbers.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let of = |one: &Troubled| match one.partitions {
-            1 => one.first.to_string(),
-            count => format!("{count} partitions (such as {})", one.first),
-        };
         // The loss of a node affects both groups of partitions, so the count can exceed the cluster's number of
         // partitions.
-        let of_both = |one: &Troubled| match one.partitions {
+        let of = |one: &Troubled| match one.partitions {
             1 => one.first.to_string(),
             count => format!("{count} partitions or name directories (such as {})", one.first),
         };
@@ -822,14 +818,14 @@ impl fmt::Display for Reason {
                 write!(f, "{} {are} not open yet: the primary is waiting for other replicas", of(one))
             }
             Self::CopiesMissing { troubled: unhealthy, copies, wanted } => {
-                write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of_both(unhealthy))
+                write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of(unhealthy))
             }
             Self::CopiesJoining { troubled: unhealthy, copies, wanted } => {
                 write!(
                     f,
                     "{copies} of {wanted} replicas {} not in sync yet, in {}",
                     are(*copies),
-                    of_both(unhealthy)
+                    of(unhealthy)
                 )
             }
             Self::CopiesBehind(Lag { troubled: unhealthy, entries, limit }) => {

@@ -32,6 +32,7 @@ use crate::http::app::AppState;
 use crate::http::deploys::upgrade;
 use crate::http::placement::draining;
 use crate::http::requests::error_response::ErrorResponse;
+use crate::http::server::caveats::caveat;
 use crate::http::shapes;
 
 /// Longest and shortest time between two frames.
@@ -115,6 +116,7 @@ impl Viewer {
         let kinds: Vec<_> = node.json().states.keys().collect();
         for (name, part) in [
             ("source", json!({ "name": node.name(), "bounds_us": BUCKET_BOUNDS_US, "kinds": kinds })),
+            ("caveat", json!(caveat(&node, false))),
             ("cluster", json!(draining::cluster_and_departed(&node, view).0)),
             (
                 "health",

@@ -54,7 +54,8 @@ pub(crate) async fn mark(State(node): State<Node>, request: Request, next: Next)
     response
 }
 
-fn caveat(node: &Node, reads_names: bool) -> Option<&'static str> {
+/// Returns why the knowledge of this node may be outdated.
+pub(crate) fn caveat(node: &Node, reads_names: bool) -> Option<&'static str> {
     let Some(known) = node.cluster().view() else { return Some("not_joined") };
     let view = known.view();
 

@@ -17,6 +17,7 @@ use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::limits::TopLimit;
 use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};
+use crate::text::text_of;
 
 /// Maximum wait for a node. The slow ones are of most interest here.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
@@ -180,8 +181,7 @@ impl Tops {
                 entry.name = self.cluster.runtime().lease_guard().actor_tracker().method_name(method);
             }
             View::Keys => {
-                let key =
-                    String::from_utf8(key).unwrap_or_else(|it| it.as_bytes().escape_ascii().to_string());
+                let key = text_of(&key);
                 entry.actor = Some(std::mem::replace(&mut entry.name, key));
             }
         }

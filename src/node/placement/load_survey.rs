@@ -145,30 +145,10 @@ impl Drop for ReportedLoad {
 
 fn subject_of(actor: &ActorName) -> Option<MovableUnit> {
     if matches!(actor.role, Role::Child | Role::Singleton) {
-        return Name::new(unescaped(&actor.name)?).ok().map(MovableUnit::Child);
+        return Name::from_shown(&actor.name).map(MovableUnit::Child);
     }
     match actor.name.parse::<PartitionId>() {
         Ok(partition) if actor.role == Role::Worker => Some(MovableUnit::Partition(partition.index)),
         Ok(_) | Err(_) => Some(MovableUnit::Others),
     }
-}
-
-/// Returns the bytes of a name from its printed form, which is that of `escape_ascii`.
-fn unescaped(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let mut rest = text;
-    while let Some((plain, escaped)) = rest.split_once('\\') {
-        let (code, after) = escaped.split_at_checked(if escaped.starts_with('x') { 3 } else { 1 })?;
-        bytes.extend_from_slice(plain.as_bytes());
-        bytes.push(match code.as_bytes() {
-            b"n" => b'\n',
-            b"r" => b'\r',
-            b"t" => b'\t',
-            [byte] => *byte,
-            _ => u8::from_str_radix(&code[1..], 16).ok()?,
-        });
-        rest = after;
-    }
-    bytes.extend_from_slice(rest.as_bytes());
-    Some(bytes)
 }

@@ -19,12 +19,13 @@ async function checked(response) {
   throw Object.assign(new Error(body?.error?.message ?? `status ${response.status}`), { status: response.status });
 }
 
-/** Returns the body of a successful response. Throws the node's error otherwise. */
-export async function text(path, method = "GET") {
-  return (await checked(await request(path, { method, signal: AbortSignal.timeout(20000) }))).text();
-}
+/** Returns a successful response. Throws the node's error otherwise. */
+export const get = async (path, method = "GET") => checked(await request(path, { method, signal: AbortSignal.timeout(20000) }));
 
-export const json = async (path, method) => JSON.parse(await text(path, method));
+export const json = async (path, method) => (await get(path, method)).json();
+
+/** Returns whether the node has rejected the token, or its role. */
+export const needsLogin = ({ status }) => status === 401 || status === 403;
 
 /** A reviver for `JSON.parse`. JavaScript would round whole numbers above 2^53. */
 export const exactly = (_, value, context) => (typeof value === "number" && JSON.rawJSON ? JSON.rawJSON(context.source) : value);
@@ -56,7 +57,7 @@ export async function follow({ onResponse, onFrame, onError }) {
     } catch (error) {
       if (signal.aborted) return;
       onError(attempt.signal.reason ?? error);
-      if (error.status === 401) return;
+      if (needsLogin(error)) return;
     } finally {
       clearTimeout(watchdog);
       attempt.abort();

@@ -1,29 +1,12 @@
 // The age of the last complete backup. It changes slowly, so it is no part of the frames.
 
-import { json } from "./api.js";
-import { byId, show } from "./dom.js";
+import { byId, show, span } from "./dom.js";
+import { polled, route } from "./freshness.js";
 
 const PAUSE_MS = 10_000;
-const UNITS = [
-  ["days", 86_400_000],
-  ["hours", 3_600_000],
-  ["minutes", 60_000],
-];
 
-let nextAt = 0;
-
-export async function refreshBackup() {
-  if (performance.now() < nextAt) return;
-  nextAt = Infinity;
-  const last = await json("backup/last").catch(() => null);
-  nextAt = performance.now() + PAUSE_MS;
-
-  const ageMs = last?.age_ms ?? null;
-  byId("backup").hidden = ageMs === null;
-  if (ageMs !== null) show("backup", `The last complete backup is ${age(ageMs)} old.`);
-}
-
-function age(ms) {
-  const unit = UNITS.find(([, length]) => ms >= 2 * length);
-  return unit ? `${Math.floor(ms / unit[1])} ${unit[0]}` : "less than 2 minutes";
-}
+export const backup = polled("backups", route("backup/last"), ({ age_ms = null }) => {
+  byId("backups").hidden = age_ms === null;
+  show("backup", `The last complete backup is ${span(age_ms)} old.`);
+  return PAUSE_MS;
+});

@@ -1,5 +1,8 @@
 // Builds elements. Data only ever becomes text, never markup.
 
+/** Number of characters that are shown of the start and the end of a long name. */
+const NAME_LEN = { start: 14, end: 22 };
+
 export const byId = (id) => document.getElementById(id);
 export const number = (value) => (Number.isFinite(value) ? Math.round(value).toLocaleString("en") : "–");
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
@@ -12,6 +15,23 @@ export function element(tag, attributes, ...children) {
   made.append(...children);
   return made;
 }
+
+export function span(ms) {
+  const seconds = Math.floor(Math.max(ms, 0) / 1000);
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 172800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
+}
+
+/** A name. A long one loses its middle, because names often differ only at their end. */
+export function named(name) {
+  const letters = [...name];
+  if (letters.length <= NAME_LEN.start + NAME_LEN.end + 1) return name;
+  return element("span", { title: name }, `${letters.slice(0, NAME_LEN.start).join("")}…${letters.slice(-NAME_LEN.end).join("")}`);
+}
+
+/** Every permanent child has the role `singleton`, so only the word "child" is right for all of them. */
+export const roleName = (role) => (role === "singleton" ? "child" : role);
 
 /** A large value with its label. */
 export const figure = (value, label, style = "") => element("span", { class: style }, element("b", {}, value), ` ${label} `);

@@ -1,15 +1,18 @@
 // One entity with its place, size, reminders and state.
 
-import { exactly, json, text } from "./api.js";
-import { byId, element, number, show } from "./dom.js";
+import { exactly } from "./api.js";
+import { byId, element, named, number, show } from "./dom.js";
+import { polled } from "./freshness.js";
 
-/** Number of the newest choice. Responses to older ones are dropped. */
-let choices = 0;
+const PAUSE_MS = 1900;
+
+/** The path of the entity that is shown. */
+let chosen;
 
 const bytes = (count) => `${number(count)} bytes`;
 
 /** A button that shows an entity. */
-export const entityButton = (kind, key) => element("button", { name: kind, value: key }, key);
+export const entityButton = (kind, key) => element("button", { name: kind, value: key }, named(key));
 
 function facts({ node, partition, state_bytes, item_bytes, waiting_messages, reminders, unreadable }) {
   const items = item_bytes === 0 ? "" : `, and ${item_bytes === null ? "uncounted items" : bytes(item_bytes)} in collections and events`;
@@ -24,18 +27,35 @@ function facts({ node, partition, state_bytes, item_bytes, waiting_messages, rem
   ].flatMap(([term, ...values]) => [element("dt", { class: "muted" }, term), element("dd", {}, ...values)]);
 }
 
-async function showEntity(kind, key) {
-  const [path, own] = [["entities", kind, key].map(encodeURIComponent).join("/"), ++choices];
-  const state = text(path).then((body) => JSON.stringify(JSON.parse(body, exactly), null, 2));
-  const [stored, shown] = await Promise.all([json(`state/${path}`).then(facts, () => []), state.catch((error) => error.message)]);
-  if (own !== choices) return;
-  show("entity-name", `${kind} ${key}`);
+/** An entity that is deleted or unreadable has an error as its state. Other errors make the panel outdated. */
+async function load(request) {
+  const stored = request(`state/${chosen}`).then((body) => facts(JSON.parse(body)));
+  const state = request(chosen).then((body) => JSON.stringify(JSON.parse(body, exactly), null, 2));
+  const orIfAnswered = (value) => (error) => (error.status < 502 ? value(error) : Promise.reject(error));
+  return Promise.all([stored.catch(orIfAnswered(() => [])), state.catch(orIfAnswered((error) => error.message))]);
+}
+
+const entity = polled("entity-panel", load, ([stored, state]) => {
   show("entity-facts", ...stored);
-  show("entity", shown);
+  show("entity", state);
   byId("entity-state").hidden = false;
+  return PAUSE_MS;
+});
+
+export const refreshEntity = () => chosen && entity.refresh();
+
+function choose(kind, key) {
+  chosen = ["entities", kind, key].map(encodeURIComponent).join("/");
+  show("entity-name", `${kind} ${key}`);
+  show("entity-facts");
+  show("entity");
   byId("entity-name").scrollIntoView({ block: "nearest" });
+  entity.reload();
 }
 
 for (const table of ["top", "results"]) {
-  byId(table).addEventListener("click", ({ target }) => target.matches("button") && showEntity(target.name, target.value));
+  byId(table).addEventListener("click", ({ target }) => {
+    const button = target.closest("button");
+    if (button) choose(button.name, button.value);
+  });
 }

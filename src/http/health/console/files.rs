@@ -1,7 +1,7 @@
 //! The files of the dashboard. They contain no data, so they need no token.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 
 /// The page loads nothing from other hosts, runs no inline script, and appears in no frame.
 const POLICY: &str =
@@ -22,7 +22,9 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("chart.js"),
     script!("dom.js"),
     script!("entity.js"),
+    script!("freshness.js"),
     script!("health.js"),
+    script!("jobs.js"),
     script!("load.js"),
     script!("main.js"),
     script!("map.js"),
@@ -45,6 +47,11 @@ pub(crate) fn reserved_paths() -> impl Iterator<Item = &'static str> {
 
 /// Returns the file of the dashboard at this path.
 pub fn console_file(path: &str) -> Option<Response> {
+    // The page's links are relative, so it has to be at the top level.
+    if path == "/dashboard/" {
+        return Some(Redirect::temporary("../dashboard").into_response());
+    }
+
     let (_, content_type, text) = FILES.iter().copied().find(|(known, ..)| *known == path)?;
     let headers = [
         (CONTENT_TYPE, content_type),

@@ -99,6 +99,11 @@ export function showHealth({ cluster, health, loads, format }) {
     ...violators(loads).map((name) => reason("critical", `${name} has seen a violated invariant`, report)),
     ...sorted.map(({ status, message, code }) => reason(status, message, ADVICE[code] ?? "Run `tumen doctor`.")),
   ];
+  const unheard = cluster.nodes.filter((node) => node.state === "unheard");
+  if (unheard.length > 0) {
+    const others = unheard.length > 1 ? ` and ${counted(unheard.length - 1, "other node")}` : "";
+    reasons.push(reason("degraded", `There is no report from ${unheard[0].name}${others}.`, "If this lasts, run `tumen doctor`."));
+  }
   const idle = cluster.nodes.length === 1 ? "This is the only node, so no other node has a replica of its data." : format.advice ? "" : "There is nothing to do.";
   if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", idle));
   const behind = format.format === format.newest ? `The cluster's version is still ${format.cluster_version}.` : `The data format is still ${format.format}.`;

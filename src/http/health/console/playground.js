@@ -6,8 +6,8 @@ import { byId, element, show } from "./dom.js";
 
 /** Label of each button of a node, and its effect. */
 const ACTIONS = {
-  kill: ["Kill", "Its process is gone, so replicas take over immediately."],
-  freeze: ["Freeze", "It may wake up, so replicas take over only after its lease has expired."],
+  kill: ["Kill", "Its process is gone. If a majority of the nodes is left, replicas take over immediately."],
+  freeze: ["Freeze", "It may wake up, so the majority waits for its lease to expire before replicas take over."],
   "cut-off": ["Cut off", "It cannot reach any other node, and stops serving when its lease expires."],
   drain: ["Drain", "It hands its partitions over without a failed call."],
   heal: ["Heal", "It catches up and gets its share back."],

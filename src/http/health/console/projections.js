@@ -1,12 +1,10 @@
 // How far the projections are behind. Every partition answers each request, so it is no part of the frames.
 
-import { json } from "./api.js";
-import { byId, element, number, show, showTable } from "./dom.js";
+import { byId, element, number, showTable } from "./dom.js";
+import { polled, route } from "./freshness.js";
 
 const HEADINGS = ["Projection", "Lag s", "Entities waiting", "Failing", "Partitions started"];
 const PAUSE_MS = { with: 2900, without: 15000 };
-
-let nextAt = 0;
 
 const row = ({ name, lag_ms, waiting, failing, started, partitions, reason }) => [
   name,
@@ -16,14 +14,8 @@ const row = ({ name, lag_ms, waiting, failing, started, partitions, reason }) =>
   `${number(started)} of ${number(partitions)}${reason ? `: ${reason}` : ""}`,
 ];
 
-export async function refreshProjections() {
-  if (performance.now() < nextAt) return;
-  nextAt = Infinity;
-  const { projections, error } = await json("cluster/projections").catch((error) => ({ error }));
-  nextAt = performance.now() + (projections?.length === 0 ? PAUSE_MS.without : PAUSE_MS.with);
-
-  show("projections-note", ...(error ? [`Not up to date: ${error.message}.`] : []));
-  if (!projections) return;
-  byId("projections").hidden = projections.length === 0;
-  showTable("projections-table", HEADINGS, projections.map(row));
-}
+export const projections = polled("projections", route("cluster/projections"), ({ projections: all }) => {
+  byId("projections").hidden = all.length === 0;
+  showTable("projections-table", HEADINGS, all.map(row));
+  return all.length > 0 ? PAUSE_MS.with : PAUSE_MS.without;
+});

@@ -1,8 +1,8 @@
 // The busiest actors, keys, methods and concurrency limits of the cluster.
 
-import { json } from "./api.js";
-import { byId, counted, element, gauge, number, show, showTable } from "./dom.js";
+import { byId, counted, element, gauge, named, number, roleName, show, showTable } from "./dom.js";
 import { entityButton } from "./entity.js";
+import { polled } from "./freshness.js";
 
 const HEADINGS = { actors: ["Actor", "Kind", "Node"], keys: ["Key", "Kind", "Node"], methods: ["Method", "Kind", "Most on"] };
 const LIMIT_HEADINGS = ["Limit", "Node", "Running", "Waiting", "Permits/s", "Utilisation", "Wait ms", "Refused/s"];
@@ -13,8 +13,6 @@ const PAUSE_MS = { least: 1900, perNode: 100 };
 let busiest = { nodes: [], actors: [], keys: [], methods: [], limits: [] };
 /** The kinds of entity whose state this node can show. */
 let shownKinds = [];
-let requests = 0;
-let nextAt = 0;
 
 const rounded = (value) => (value > 0 && value < 10 ? value.toFixed(1) : number(value));
 
@@ -23,8 +21,8 @@ const refusals = (rate) => element("span", { class: rate > 0 ? "critical" : "" }
 function row(list, { role, kind, name, actor, node, per_second, busy, wait_ms, refused_per_second }) {
   const hasState = list === "actors" && role === "entity" && shownKinds.includes(kind);
   return [
-    hasState ? entityButton(kind, name) : name,
-    actor ? `${role} ${kind}, ${actor}` : `${role} ${kind}`,
+    hasState ? entityButton(kind, name) : named(name),
+    `${roleName(role)} ${kind}${actor ? `, ${actor}` : ""}`,
     node,
     rounded(per_second),
     // The time of a method is a sum over many actors, so it has no upper end.
@@ -57,23 +55,19 @@ function showList() {
   show("top-note", busiest[list].length > 0 ? "Estimates for the last 5 to 10 seconds." : "None in the last 5 seconds.", missing);
 }
 
-async function load() {
-  const request = ++requests;
-  nextAt = Infinity;
-  const answer = await json(`cluster/top?sort=${byId("top-sort").value}`).catch((error) => ({ error }));
-  if (request !== requests) return;
+const load = async (request) => JSON.parse(await request(`cluster/top?sort=${byId("top-sort").value}`));
 
-  nextAt = performance.now() + Math.max(PAUSE_MS.least, PAUSE_MS.perNode * busiest.nodes.length);
-  if (answer.error) return show("top-note", `Not up to date: ${answer.error.message}.`);
+const top = polled("busiest", load, (answer) => {
   // An older node reports no limits.
   busiest = { limits: [], ...answer };
   showList();
-}
+  return Math.max(PAUSE_MS.least, PAUSE_MS.perNode * busiest.nodes.length);
+});
 
 export function refreshTop(kinds) {
   shownKinds = kinds;
-  if (performance.now() >= nextAt) load();
+  top.refresh();
 }
 
 byId("top-list").addEventListener("input", showList);
-byId("top-sort").addEventListener("input", load);
+byId("top-sort").addEventListener("input", top.reload);

@@ -1,7 +1,7 @@
 // The supervision tree of each node. Branches with a trouble or an error are open, until the user decides otherwise.
 
-import { json } from "./api.js";
-import { byId, byName, counted, element, number, show, showTable } from "./dom.js";
+import { byId, byName, counted, element, named, number, roleName, show, showTable } from "./dom.js";
+import { polled } from "./freshness.js";
 
 const HEADINGS = ["Actor", "State", "Mailbox", "Handling", "For", "Restarts", "Last error"];
 /** Every member answers each request, so a larger cluster is asked less often. */
@@ -12,8 +12,6 @@ const chosen = new Map();
 let nodes = [];
 /** The trees that span all nodes: owners and sets of shards. */
 let ofAll = [];
-let requests = 0;
-let nextAt = 0;
 
 const isNotable = (entry) => entry.troubled > 0 || entry.last_error || entry.handling_ms >= 1000 && entry.handling || entry.below.some(isNotable);
 const duration = (ms) => (ms < 1000 ? `${ms} ms` : `${number(ms / 1000)} s`);
@@ -22,8 +20,8 @@ const muted = (text) => element("span", { class: "muted" }, text);
 const padded = (...cells) => HEADINGS.map((_, at) => cells[at] ?? "");
 
 function label({ role, kind, name, actors, owner, node }) {
-  if (actors !== null) return [muted(`${role} `), name || kind, muted(` × ${number(actors)}`)];
-  return [["task", "linked"].includes(role) ? muted(`${role} `) : "", name || kind, owner ? muted(` owned by ${owner}`) : "", node ? muted(` on ${node}`) : ""];
+  if (actors !== null) return [muted(`${roleName(role)} `), named(name || kind), muted(` × ${number(actors)}`)];
+  return [["task", "linked"].includes(role) ? muted(`${role} `) : "", named(name || kind), owner ? muted(` owned by ${owner}`) : "", node ? muted(` on ${node}`) : ""];
 }
 
 function rows(entry, parents, opensByDefault) {
@@ -59,24 +57,19 @@ function showNodes() {
   show("tree-note", counted(troubled, "troubled actor"));
 }
 
-async function load() {
-  const request = ++requests;
-  nextAt = Infinity;
+async function load(request) {
   const query = new URLSearchParams({ name: byId("tree-filter").value.trim(), limit: byId("tree-limit").value });
-  const tree = await json(`cluster/tree?${query}`).catch((error) => ({ error }));
-  if (request !== requests) return;
-  nextAt = performance.now() + Math.max(PAUSE_MS.least, PAUSE_MS.perNode * nodes.length);
-  if (tree.error) return show("tree-note", `Not up to date: ${tree.error.message}.`);
-  nodes = tree.nodes;
-  ofAll = [tree.owners, tree.shards].filter(Boolean);
+  return JSON.parse(await request(`cluster/tree?${query}`));
+}
+
+export const tree = polled("observer", load, (found) => {
+  nodes = found.nodes;
+  ofAll = [found.owners, found.shards].filter(Boolean);
   showNodes();
-}
+  return Math.max(PAUSE_MS.least, PAUSE_MS.perNode * nodes.length);
+});
 
-export function refreshTree() {
-  if (performance.now() >= nextAt) load();
-}
-
-for (const id of ["tree-filter", "tree-limit"]) byId(id).addEventListener("input", load);
+for (const id of ["tree-filter", "tree-limit"]) byId(id).addEventListener("input", tree.reload);
 byId("tree").addEventListener("click", ({ target }) => {
   const button = target.closest("button");
   if (!button) return;

@@ -1,7 +1,6 @@
-// The jobs, the rates of background work in the whole cluster, and its backlog.
+// The rates of background work in the whole cluster, and its backlog.
 
-import { json } from "./api.js";
-import { byId, counted, element, number, show, showTable } from "./dom.js";
+import { byId, element, number, show, showTable } from "./dom.js";
 
 const HEADINGS = ["Work", "Kind", "Method", "Succeeded/s", "Failed/s", "Rejected/s", "Failed in all"];
 const COUNTS = ["successes", "failures", "rejections"];
@@ -43,43 +42,4 @@ export function showWork({ loads }) {
   const backlog = `${number(total("waiting"))} waiting, ${number(total("failing"))} failing, ${number(total("dead"))} dead`;
   show("work-note", `Sent messages, effects and projections: ${backlog}`);
   showTable("work-table", HEADINGS, [...rows.keys()].sort().map((id) => cells(rows.get(id))));
-}
-
-const JOB_HEADINGS = ["Name", "Form", "State", "Node", "Last success", "Next run", "Last error"];
-const JOB_STYLES = { failing: "critical", stopped: "critical", retrying: "degraded", undeclared: "degraded", paused: "degraded", held: "degraded" };
-const JOBS_PAUSE_MS = { with: 900, without: 15000 };
-
-let jobsAt = 0;
-
-function span(ms) {
-  const seconds = Math.floor(Math.max(ms, 0) / 1000);
-  if (seconds < 120) return `${seconds} s`;
-  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
-  return seconds < 172800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
-}
-
-function jobCells({ name, form, schedule, shards, state, nodes, last_success_ms, next_run_ms, last_error, now_ms }) {
-  const withoutSuccess = form === "scheduled" ? "none recorded" : null;
-  return [
-    name,
-    schedule ?? (shards === null ? form : counted(shards, "shard")),
-    element("span", { class: JOB_STYLES[state] ?? "" }, state),
-    nodes.length > 2 ? counted(nodes.length, "node") : nodes.join(", ") || null,
-    last_success_ms === null ? withoutSuccess : `${span(now_ms - last_success_ms)} ago`,
-    next_run_ms === null ? null : `in ${span(next_run_ms - now_ms)}`,
-    last_error,
-  ];
-}
-
-export async function refreshJobs() {
-  if (performance.now() < jobsAt) return;
-  jobsAt = Infinity;
-  const { jobs, error } = await json("cluster/jobs").catch((error) => ({ error }));
-  jobsAt = performance.now() + (jobs?.length === 0 ? JOBS_PAUSE_MS.without : JOBS_PAUSE_MS.with);
-
-  show("jobs-note", ...(error ? [`Not up to date: ${error.message}.`] : []));
-  if (!jobs) return;
-  byId("jobs").hidden = jobs.length === 0;
-  byId("panels").classList.toggle("with-jobs", jobs.length > 0);
-  showTable("jobs-table", JOB_HEADINGS, jobs.map(jobCells));
 }

@@ -9,7 +9,6 @@ use tumen_core::names::children::shards;
 use tumen_core::names::children::tree::DEPTH_MAX;
 use tumen_core::sorting::SharedSort;
 
-use crate::node::children::supervision::tree::unescaped;
 use crate::node::children::supervision::unhealthy::TroubledActor;
 use crate::node::handle::Node;
 
@@ -49,7 +48,7 @@ impl<'a> Listing<'a> {
         let unhealthy = TroubledActor::all(node.runtime());
         let mut listed_first = BTreeSet::new();
         for actor in &unhealthy {
-            let name = unescaped(&actor.name).and_then(|bytes| Name::new(bytes).ok());
+            let name = Name::from_shown(&actor.name);
             let upwards = std::iter::successors(name, |name| table.owner_of(name));
             listed_first.extend(upwards.take(DEPTH_MAX as usize + 1));
         }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tumen_core::names::children::job_run::{JobRun, RunOutcome};
 use tumen_core::names::children::jobs::{JobForm, JobRecord, is_named_like};
 use tumen_core::names::children::schedules::ScheduleProgress;
+use tumen_core::names::children::shards;
 use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::supervision::{FailingWork, Trouble};
 
@@ -163,7 +164,9 @@ impl<'a> JobSurvey<'a> {
                 Trouble::Blocking | Trouble::Stuck => format!("it {}: {}", it.trouble, it.detail),
                 _ => it.detail.clone(),
             };
-            job.last_error = failing.map(|it| it.error.clone()).or_else(|| problems.first().map(describe));
+            job.last_error = failing
+                .map(|it| with_shard(it.keys.last().map_or("", String::as_str), &it.error))
+                .or_else(|| problems.first().map(|it| with_shard(&it.name, &describe(it))));
         }
 
         let is_declared =
@@ -191,6 +194,14 @@ impl<'a> JobSurvey<'a> {
             let last = job.history.last().filter(|run| run.outcome == RunOutcome::Failed);
             job.last_error = job.last_error.take().or_else(|| last?.detail.clone());
         }
+    }
+}
+
+/// Adds the index to the error of a child that is a shard.
+fn with_shard(child: &str, error: &str) -> String {
+    match Name::from_shown(child).as_ref().and_then(shards::parse) {
+        Some((_, index)) => format!("shard {index}: {error}"),
+        None => error.to_owned(),
     }
 }
 

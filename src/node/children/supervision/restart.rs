@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::task;
+use tumen_core::ids::name::Shown;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, PartitionId};
@@ -15,6 +16,7 @@ use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::partition::Partition;
 use crate::node::workers::partition_client::PartitionClient;
+use crate::text::text_of;
 
 /// Maximum wait for a node, whose threads may be blocked.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(3);
@@ -54,9 +56,7 @@ impl ActorId {
 
     /// The child, singleton or hosted actor with this name.
     pub fn child(name: impl AsRef<[u8]>) -> Self {
-        let name = name.as_ref();
-        let name = std::str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned);
-        Self(Target::Child { name })
+        Self(Target::Child { name: text_of(name.as_ref()) })
     }
 
     /// An entity.
@@ -141,8 +141,8 @@ impl Restarts {
                 !worker.is_built_in() && actor_tracker.restart(|it| *it == worker)
             }),
             Target::Child { name } => {
-                // Lists show a name escaped, and an operator may pass either form.
-                let escaped = name.as_bytes().escape_ascii().to_string();
+                // Lists escape control characters, and an operator may pass either form.
+                let escaped = Shown(name.as_bytes()).to_string();
                 let has_name =
                     |it: &ActorName| matches!(it.role, Role::Child | Role::Singleton | Role::Hosted);
                 !name.is_empty()

@@ -134,11 +134,11 @@ impl Trees {
         entry.below.iter_mut().for_each(|entry| self.add_directory_facts(entry));
     }
 
-    fn child_named(&self, role: Role, escaped: &str) -> Option<KnownChild> {
+    fn child_named(&self, role: Role, shown: &str) -> Option<KnownChild> {
         if !matches!(role, Role::Child | Role::Singleton) {
             return None;
         }
-        self.names.child_info(&Name::new(unescaped(escaped)?).ok()?)
+        self.names.child_info(&Name::from_shown(shown)?)
     }
 
     /// Remembers the restarts and errors of all children, because the next instance of any may start on this node.
@@ -170,24 +170,4 @@ impl Trees {
             }
         }
     }
-}
-
-/// Reverses the escapes with which a [`Name`] is displayed.
-pub(crate) fn unescaped(text: &str) -> Option<Vec<u8>> {
-    let mut rest = text.bytes();
-    let mut bytes = Vec::new();
-    while let Some(byte) = rest.next() {
-        if byte != b'\\' {
-            bytes.push(byte);
-            continue;
-        }
-        bytes.push(match rest.next()? {
-            b'n' => b'\n',
-            b'r' => b'\r',
-            b't' => b'\t',
-            b'x' => u8::from_str_radix(std::str::from_utf8(&[rest.next()?, rest.next()?]).ok()?, 16).ok()?,
-            other => other,
-        });
-    }
-    Some(bytes)
 }

@@ -1,5 +1,8 @@
 //! Collects the events of a node from their sources and adds them to its event log.
 
+use std::sync::Arc;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::replication::TransferEvent;
@@ -7,7 +10,7 @@ use tumen_actors::task;
 use tumen_core::PartitionId;
 use tumen_core::partitions::transfers::Handover;
 
-use super::{EventLog, STORED_MIN};
+use super::{EventLog, NodeEvent, STORED_MIN};
 use crate::node::configuration::cluster_wide::{ConfigClient, ConfigEvent};
 use crate::node::health::cluster_event::{EventKind, PartitionRef};
 use crate::node::membership::cluster_client::ClusterClient;
@@ -25,10 +28,22 @@ impl EventLog {
         let mut transfers = cluster.runtime().replication().transfer_events();
         let mut health_checks = cluster.runtime().health().subscribe();
         let mut connectivity = cluster.runtime().connectivity();
-        let mut config_changes = config.watch(String::new());
+        let config = config.clone();
         task::spawn(stopping.run_until_cancelled_owned(async move {
+            // Until the cluster admits this boot, the node replays what it has stored, and observes no change.
+            let mut config_changes = None;
+            let handle_snapshot = |config_changes: &mut Option<_>, snapshot: Arc<Snapshot>| {
+                let runtime = cluster.runtime();
+                if config_changes.is_none() && snapshot.names(runtime.id()) {
+                    *config_changes =
+                        Some(config.watch_after(String::new(), runtime.configuration().version()));
+                }
+                if config_changes.is_some() {
+                    writer.handle_snapshot(snapshot);
+                }
+            };
             if let Some(snapshot) = cluster.snapshot() {
-                writer.handle_snapshot(snapshot);
+                handle_snapshot(&mut config_changes, snapshot);
             }
             if let Some(leader) = cluster.runtime().leader() {
                 writer.handle_leader(Some(leader), cluster.runtime().term());
@@ -52,16 +67,22 @@ impl EventLog {
                         writer.handle_connectivity(&newest);
                         continue;
                     }
-                    Some(change) = config_changes.next() => {
+                    Some(change) = async { config_changes.as_mut()?.next().await } => {
                         writer.handle_config_change(change);
                         continue;
                     }
                 };
                 match event {
+                    Ok(NodeEvent::SnapshotApplied { snapshot, .. }) => {
+                        handle_snapshot(&mut config_changes, snapshot)
+                    }
                     Ok(event) => writer.handle(event),
                     // The difference to the present snapshot contains the effect of missed events.
                     Err(RecvError::Lagged(_)) => {
-                        cluster.snapshot().into_iter().for_each(|snapshot| writer.handle_snapshot(snapshot));
+                        cluster
+                            .snapshot()
+                            .into_iter()
+                            .for_each(|snapshot| handle_snapshot(&mut config_changes, snapshot));
                     }
                     Err(RecvError::Closed) => return,
                 }
