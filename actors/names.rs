@@ -20,7 +20,7 @@
 
 pub mod children;
 pub mod delivery;
-mod failure;
+pub(crate) mod failure;
 pub mod registry;
 
 use std::fmt;
@@ -161,12 +161,6 @@ impl Names {
         let running_children = Arc::default();
         let reclaims = Arc::new(PendingReclaims::default());
 
-        let directories = DirectoryClient {
-            me: me.clone(),
-            table: table.clone(),
-            router: router.clone(),
-            reclaims: Arc::clone(&reclaims),
-        };
         let supervision_link = Arc::new(SupervisionLink {
             me: me.clone(),
             snapshots: snapshots.clone(),
@@ -181,6 +175,7 @@ impl Names {
             lost_until: Arc::default(),
             running_children: Arc::clone(&running_children),
             stop_stage: Arc::default(),
+            copy_waits: Arc::default(),
             reclaims: Arc::clone(&reclaims),
             me: me.clone(),
             table: table.clone(),
@@ -190,6 +185,13 @@ impl Names {
             each_side_serves,
         };
 
+        let directories = DirectoryClient {
+            me: me.clone(),
+            table: table.clone(),
+            router: router.clone(),
+            reclaims: Arc::clone(&reclaims),
+            peers: peers.clone(),
+        };
         let handovers = Arc::new(Handovers::new(peers.clone(), directories.clone(), actor_tracker.clone()));
         let registry =
             Registry::new(me.clone(), actors.clone(), directories.clone(), lease_guard.clone(), clock);
@@ -303,6 +305,11 @@ impl Names {
             peers: peers.clone(),
         };
         RegistryActor::new(registry.clone(), follower)
+    }
+
+    /// Returns this node's requests to other nodes, which include the waits for the arbiter's copy.
+    pub(crate) fn peers(&self) -> &PeerRequests {
+        &self.parts.peers
     }
 
     pub(crate) fn registry_port(&self) -> &ActorPort<RegistryMsg> {

@@ -39,6 +39,7 @@ mod runtime;
 mod stopping;
 mod supervision;
 
+pub use self::arbiter::arbitration::reverting::NotReverted;
 pub use self::configuration::cluster_config::{ConfigFailure, ConfigWriteStep};
 pub use self::configuration::settings::{
     ArbiterSettings, SeedDiscovery, Settings, StrategyFactory, TransportFactory,

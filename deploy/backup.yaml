@@ -19,7 +19,7 @@ spec:
           # Each attempt is a new pod, and so begins with an empty directory.
           restartPolicy: Never
           enableServiceLinks: false
-          securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001 }
+          securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
           # These containers run in order. If one of them fails, the whole attempt fails.
           initContainers:
             - name: backup

@@ -46,7 +46,7 @@ spec:
       # Must be longer than the stop delay plus the stop deadline. A pod exits as soon as its work has moved.
       terminationGracePeriodSeconds: 75
       # Without fsGroupChangePolicy, each start changes the group and the mode of every file.
-      securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
+      securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch, seccompProfile: { type: RuntimeDefault } }
       # A majority of the voters must survive the loss of a host.
       topologySpreadConstraints:
         - maxSkew: 1

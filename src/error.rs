@@ -206,6 +206,9 @@ impl Error {
                 None
             }
             Self::StreamCut(_) | Self::StreamClosed => None,
+            Self::Name(NameFailure::NotDurable(_)) | Self::ClusterConfig(ConfigFailure::NotDurable(_)) => {
+                None
+            }
             Self::NoAnswer | Self::NotRecovered(NotRecovered::Failed(_)) => None,
             Self::NotRecovered(NotRecovered::Slow) | Self::ChildWaits(_) => Some(true),
             Self::Name(NameFailure::StartTimeout | NameFailure::NotVisible)
@@ -303,6 +306,10 @@ impl Error {
             Self::Name(NameFailure::Overtaken(_)) => "overtaken",
             Self::Name(NameFailure::StartTimeout) | Self::ChildWaits(_) => "start_timeout",
             Self::Name(NameFailure::NotVisible) => "not_visible",
+            Self::Name(NameFailure::NotDurable(_)) | Self::ClusterConfig(ConfigFailure::NotDurable(_)) => {
+                "not_durable"
+            }
+            Self::Name(NameFailure::CopyFull) | Self::ClusterConfig(ConfigFailure::CopyFull) => "copy_full",
             Self::Name(NameFailure::NoSuchActor) => "no_such_actor",
             Self::NotRecovered(NotRecovered::NotNeeded(_)) => "not_needed",
             Self::NotRecovered(NotRecovered::Unable(_)) => "no_plan",

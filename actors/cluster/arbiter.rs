@@ -3,9 +3,12 @@
 use std::error::Error;
 use std::fmt;
 use std::pin::Pin;
+use std::time::Duration;
 
 /// Number of records for the parts of a copy.
 pub const PART_SLOTS: usize = 4;
+
+const DEFAULT_PAUSE: Duration = Duration::from_millis(10);
 
 /// An external tie-breaker: a store that keeps one small text, the *record*, and replaces it atomically. Each
 /// cluster needs its own record.
@@ -43,6 +46,7 @@ pub struct CopyStore {
     /// The first record, followed by those for parts.
     pub(crate) records: Vec<Box<dyn Arbiter>>,
     pub(crate) len_max: usize,
+    pub(crate) pause: Duration,
 }
 
 impl CopyStore {
@@ -52,7 +56,15 @@ impl CopyStore {
     ///
     /// The first 64 bytes of each text are unique, so you can use them as the record's version.
     pub fn new(store: impl Arbiter, len_max: usize) -> Self {
-        Self { records: vec![Box::new(store)], len_max }
+        Self { records: vec![Box::new(store)], len_max, pause: DEFAULT_PAUSE }
+    }
+
+    /// Sets the shortest time between two writes, by default 10 ms. Saves wait for a write, and those that
+    /// arrive during this pause share the next one. Choose a rate that your store tolerates.
+    #[must_use]
+    pub const fn with_pause(mut self, pause: Duration) -> Self {
+        self.pause = pause;
+        self
     }
 
     /// Adds four more records of the same type, which `open` returns for the numbers 1 to 4. With these

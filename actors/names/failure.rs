@@ -13,6 +13,9 @@ pub const WAITING_ON_NODE_MAX: usize = 65_536;
 /// which depends on `memory_limit`.
 pub const WAITING_ON_NODE_BYTES_MAX: usize = 64 << 20;
 
+pub(crate) const COPY_FULL: &str = "the arbiter's copy of the children is full; nothing changed; delete children, kept states \
+    (`tumen children delete-states`), metadata or configuration, or use an arbiter with more capacity";
+
 /// Why a name could not be registered, or a child could not be started or reached. Each variant states
 /// whether anything changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +60,13 @@ pub enum NameFailure {
     /// The registration was recorded, but did not become visible on this node before the deadline.
     #[error("the change is committed, but did not reach this node before the deadline")]
     NotVisible,
+    /// The change was made in memory, but the arbiter's copy doesn't have it yet, for this reason. It is lost if all nodes
+    /// crash before the copy is written.
+    #[error("the change is not in the arbiter's copy, so it is lost if all nodes crash: {0}; repeat it")]
+    NotDurable(String),
+    /// The arbiter's copy has no room for the change. Nothing changed.
+    #[error("{COPY_FULL}")]
+    CopyFull,
     /// There is no such actor on this node.
     #[error("the actor has ended; nothing changed")]
     NoSuchActor,

@@ -19,6 +19,7 @@
 
 mod api;
 pub mod conflicts;
+pub(crate) mod copy_waits;
 pub(crate) mod directory_client;
 pub mod directory_worker;
 pub(crate) mod local_actors;

@@ -23,9 +23,12 @@ use tumen_core::cluster::membership::local_view::Connectivity;
 use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::cluster::placement::drains::NodeOrder;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use tumen_core::names::arbiter::cluster_copy::CopyPoint;
 use tumen_core::partitions::invariants;
 use tumen_core::partitions::replication::{LossNotAccepted, PrimaryReport, SealProgress};
+use tumen_core::partitions::request::PublicCallError;
 use tumen_core::partitions::request_stats::RequestStats;
+use tumen_core::reserved::ConfigKey;
 
 pub use self::knowledge::Uninformed;
 pub use self::readiness::NotReady;
@@ -52,12 +55,14 @@ use crate::cluster::pubsub::{Hub, Subscription};
 use crate::cluster::snapshots::Snapshots;
 use crate::histogram::HistogramCounts;
 use crate::names::Names;
+use crate::names::registry::copy_waits::NotAdmitted;
 use crate::node_supervisor::SupervisorExit;
 use crate::opaque::Opaque;
 use crate::partitions::partition_manager::SnapshotProgress;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::Replication;
 use crate::topics::Exchange;
+use crate::transport::Deadline;
 use crate::transport::Transport;
 use crate::watch;
 
@@ -338,8 +343,41 @@ impl Runtime {
     ) -> BoxFuture<'_, Result<Written, ConfigFailure>> {
         Box::pin(async move {
             reserved_keys::check_writable(&key)?;
-            self.parts.configuration.write(key, expected, value, within).await
+            let added_len = || {
+                let view = self.configuration().view();
+                let present = view.configuration().get(key.as_str()).map_or(0, |it| it.value.as_str().len());
+                value.as_ref().map_or(0, |it| it.as_str().len()).saturating_sub(present)
+            };
+            let admitting = self.names().peers().admit_to_copy(added_len, Deadline::after(within).instant());
+            let _admission = admitting.await.map_err(|err| match err {
+                NotAdmitted::Full => ConfigFailure::CopyFull,
+                NotAdmitted::Busy => PublicCallError::Overloaded.into(),
+            })?;
+            self.write_durably(key, expected, value, within).await
         })
+    }
+
+    /// Writes a value, and waits for the arbiter's copy if the cluster relies on it for this key.
+    async fn write_durably(
+        &self,
+        key: Key,
+        expected: ExpectedVersion,
+        value: Option<Json>,
+        within: Duration,
+    ) -> Result<Written, ConfigFailure> {
+        let deadline = Deadline::after(within).instant();
+        let is_in_copy = ConfigKey::carriers_of(key.as_str().as_bytes()).copy;
+        let is_deletion = value.is_none();
+        let written = self.parts.configuration.write(key, expected, value, within).await?;
+        if is_in_copy {
+            let copying = self.names().peers().await_copy(
+                CopyPoint::Configuration(written.version),
+                is_deletion,
+                deadline,
+            );
+            copying.await.map_err(ConfigFailure::NotDurable)?;
+        }
+        Ok(written)
     }
 
     /// Writes the value of a reserved key, without a condition.
@@ -352,7 +390,7 @@ impl Runtime {
         value: Json,
         within: Duration,
     ) -> BoxFuture<'_, Result<Written, ConfigFailure>> {
-        Box::pin(self.parts.configuration.write(key, ExpectedVersion::Anything, Some(value), within))
+        Box::pin(self.write_durably(key, ExpectedVersion::Anything, Some(value), within))
     }
 
     /// Carries out an operator's command for a node, unless the key has changed in the meantime.

@@ -27,7 +27,7 @@ pub use self::record::{ADDRESSES_MAX, Loss, Record};
 pub use self::watch::{Action, Config, LocalFacts, Obstacle, Role, Watch};
 use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::membership::start_marks::Mark;
-use crate::cluster::placement::snapshot::Snapshot;
+use crate::cluster::placement::snapshot::{Mode, Snapshot};
 
 /// A problem that the health check reports about the arbiter, the cluster's external tie-breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +81,15 @@ pub fn is_outsider(node: &NodeInfo) -> bool {
 /// Returns whether a member is an outsider. A lost one counts, because it may still vote.
 pub fn has_outsiders(snapshot: &Snapshot) -> bool {
     snapshot.members.iter().any(|member| is_outsider(&member.info))
+}
+
+/// Returns whether a change that the arbiter's copy covers is acknowledged only once the copy has it: in `strong`, if no
+/// member has a disk.
+pub fn is_copy_awaited(snapshot: &Snapshot) -> bool {
+    let relies_on_copy = |node: &NodeInfo| node.shows(Mark::InMemory) && node.shows(Mark::KeepsCopy);
+    snapshot.servers().all(|member| relies_on_copy(&member.info))
+        && snapshot.users().spec.mode == Mode::Strong
+        && !has_outsiders(snapshot)
 }
 
 /// Returns whether the cluster's entities and replicated state would be lost with the one member that still serves.

@@ -44,8 +44,8 @@ const SWAPS_MAX: usize = 3;
 /// The least limit of a request. Its thread continues when the node drops the call.
 const RESPONSE_WITHIN_MIN: Duration = Duration::from_secs(5);
 
-/// The longest `Retry-After` that is heeded in full, so that one wrong header does not pause the cluster for hours.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// Shortest time between two writes of the copy by one pod. Kubernetes' own client sends five requests per second by default.
+const COPY_PAUSE: Duration = Duration::from_millis(200);
 
 /// `kubernetes://LEASE?namespace=…&credentials=…`
 pub(super) struct LeaseUrl {
@@ -162,7 +162,11 @@ impl Arbiter for Lease {
             last_read: Arc::clone(&self.last_read),
             annotation: COPY_ANNOTATION,
         };
-        Some(CopyStore::new(copy, COPY_LEN_MAX).with_parts(|number| Self::part(&for_parts, number)))
+        Some(
+            CopyStore::new(copy, COPY_LEN_MAX)
+                .with_pause(COPY_PAUSE)
+                .with_parts(|number| Self::part(&for_parts, number)),
+        )
     }
 }
 
@@ -331,7 +335,9 @@ impl Client {
                 "{}; the node waits for its Retry-After",
                 self.describe_rejection(name, status, &body)
             );
-            *self.pause.lock() = Some(Pause { until: Instant::now() + wait, reason });
+            // A renewal is due after a fifth of the window, so this leaves two more attempts before the permit ends.
+            let until = Instant::now() + wait.min(self.window * 3 / 10);
+            *self.pause.lock() = Some(Pause { until, reason });
         }
         Ok((status, body))
     }
@@ -356,11 +362,13 @@ impl Client {
             StatusCode::FORBIDDEN if name != self.name => {
                 let names: Vec<_> = (1..=PART_SLOTS).map(|number| self.part_name(number)).collect();
                 &format!(
-                    "; the pod's service account needs get, create and update for the Leases {}",
+                    "; the pod's service account needs get, create and update for the Leases {}, and a ResourceQuota must allow them",
                     names.join(", ")
                 )
             }
-            StatusCode::FORBIDDEN => "; the pod's service account needs get, create and update for it",
+            StatusCode::FORBIDDEN => {
+                "; the pod's service account needs get, create and update for it, and a ResourceQuota must allow it"
+            }
             _ => "",
         };
         format!("the API server answered {status} for the Lease {name}: {message}{advice}")
@@ -369,11 +377,10 @@ impl Client {
 
 /// The header has seconds or a date.
 fn parse_retry_after(text: &str, now: SystemTime) -> Option<Duration> {
-    let wait = match text.parse() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(now).ok()?,
-    };
-    Some(wait.min(RETRY_AFTER_MAX))
+    match text.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(now).ok(),
+    }
 }
 
 /// Puts another address of a name first in each turn. ureq leaves an address only if it accepts no connection, and a frozen

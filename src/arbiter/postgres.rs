@@ -39,8 +39,12 @@ mod tls;
 mod variables;
 mod verifier;
 
-const CREATE_TABLE: &str =
-    "CREATE TABLE IF NOT EXISTS tumen_arbiter (cluster text PRIMARY KEY, record text NOT NULL)";
+/// Stands for the table's name with its schema in a statement.
+const TABLE: &str = "$table";
+
+/// All tables of that name in the database, whoever may use them.
+const TABLES: &str = "FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+                      WHERE relname = 'tumen_arbiter' AND relpersistence <> 't'";
 
 /// A standby rejects `READ WRITE`. A pooler may lead to a standby at any time, and its record may be stale.
 ///
@@ -68,6 +72,9 @@ const COPY_SUFFIX: &str = "/copy";
 /// The longest copy in bytes. A stop and a takeover write all of it.
 const COPY_LEN_MAX: usize = 8 << 20;
 
+/// Shortest time between two writes of the copy by one node.
+const COPY_PAUSE: Duration = Duration::from_millis(5);
+
 impl Location for DatabaseUrl {
     fn shown(&self) -> String {
         let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
@@ -83,7 +90,7 @@ impl Location for DatabaseUrl {
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
         self.variables.log();
         self.read_credentials()?;
-        let line = ConnectionSlot::new(self.clone(), window, Purpose::Record, Arc::default());
+        let line = ConnectionSlot::new(self.clone(), window, Purpose::Record, Arc::default(), Arc::default());
         Ok(Arc::new(Row { line, key: cluster.to_string() }))
     }
 }
@@ -111,7 +118,11 @@ struct ConnectionSlot {
     /// Cancelled and replaced when the record has needed a new connection. The copy's connection may then lead to a
     /// previous primary.
     failover: Arc<Mutex<CancellationToken>>,
+    table: Arc<KnownTable>,
 }
+
+/// The table's name with its schema. It is looked up once, because the `search_path` of a session can change.
+type KnownTable = Mutex<Option<String>>;
 
 /// The values of [`BIND`].
 #[derive(Clone, Copy, Default)]
@@ -138,11 +149,11 @@ impl Arbiter for Row {
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
         let version = self.version();
         let change = match expected {
-            Some(_) => format!(
-                "UPDATE tumen_arbiter SET record = {TEXT} WHERE cluster = {KEY} AND {version} = {EXPECTED}"
-            ),
+            Some(_) => {
+                format!("UPDATE {TABLE} SET record = {TEXT} WHERE cluster = {KEY} AND {version} = {EXPECTED}")
+            }
             None => format!(
-                "INSERT INTO tumen_arbiter (cluster, record) VALUES ({KEY}, {TEXT}) ON CONFLICT (cluster) DO NOTHING"
+                "INSERT INTO {TABLE} (cluster, record) VALUES ({KEY}, {TEXT}) ON CONFLICT (cluster) DO NOTHING"
             ),
         };
         let statement = format!("{change} RETURNING {COMMIT_DURABLY}");
@@ -151,12 +162,14 @@ impl Arbiter for Row {
     }
 
     fn copy_store(&self) -> Option<CopyStore> {
-        let ConnectionSlot { url, window, failover, .. } = &*self.line;
-        let line = ConnectionSlot::new(url.clone(), *window, Purpose::Copy, Arc::clone(failover));
+        let ConnectionSlot { url, window, failover, table, .. } = &*self.line;
+        let line =
+            ConnectionSlot::new(url.clone(), *window, Purpose::Copy, Arc::clone(failover), Arc::clone(table));
         let row = |key| Self { line: Arc::clone(&line), key };
         let key = format!("{}{COPY_SUFFIX}", self.key);
         Some(
             CopyStore::new(row(key.clone()), COPY_LEN_MAX)
+                .with_pause(COPY_PAUSE)
                 .with_parts(|number| row(format!("{key}/{number}"))),
         )
     }
@@ -172,7 +185,7 @@ impl Row {
     }
 
     async fn select(&self, expression: &str) -> Result<Option<Record>, String> {
-        let statement = format!("SELECT {expression} FROM tumen_arbiter WHERE cluster = {KEY}");
+        let statement = format!("SELECT {expression} FROM {TABLE} WHERE cluster = {KEY}");
         let values = Values { key: &self.key, ..Values::default() };
         let Some(row) = self.line.run(&statement, values).await? else { return Ok(None) };
 
@@ -188,9 +201,10 @@ impl ConnectionSlot {
         window: Duration,
         purpose: Purpose,
         failover: Arc<Mutex<CancellationToken>>,
+        table: Arc<KnownTable>,
     ) -> Arc<Self> {
         let connector = Connector::new(url.clone(), window).into();
-        Arc::new(Self { url, window, purpose, connector, idle: Mutex::new(None), failover })
+        Arc::new(Self { url, window, purpose, connector, idle: Mutex::new(None), failover, table })
     }
 
     /// Runs a statement, and returns its row once it has committed.
@@ -220,7 +234,8 @@ impl ConnectionSlot {
         statement: &str,
         values: Values<'_>,
     ) -> Result<Option<SimpleQueryRow>, String> {
-        let outcome = failover.run_until_cancelled(connection.query_table(statement, values)).await;
+        let outcome =
+            failover.run_until_cancelled(connection.query_table(&self.table, statement, values)).await;
         let row = outcome
             .ok_or("Postgres: the request was given up, because the server may have failed over")??;
         *self.idle.lock() = Some((connection, failover));
@@ -231,20 +246,67 @@ impl ConnectionSlot {
 impl Connection {
     async fn query_table(
         &self,
+        known: &KnownTable,
         statement: &str,
         values: Values<'_>,
     ) -> Result<Option<SimpleQueryRow>, String> {
-        let mut result = self.query(statement, values).await;
-        // Only now, so that a role without the right to create tables can use one that exists.
-        if result.as_ref().is_err_and(|err| err.code() == Some(&SqlState::UNDEFINED_TABLE)) {
-            let created = self.query(CREATE_TABLE, Values::default()).await;
-            // Another node may have created it at the same moment.
-            result = self.query(statement, values).await;
-            if let (Err(err), Err(_)) = (&created, &result) {
-                return Err(format!("cannot create the table tumen_arbiter in Postgres: {}", describe(err)));
+        let table = known.lock().clone();
+        if let Some(table) = table {
+            match self.query(&statement.replace(TABLE, &table), values).await {
+                Err(err)
+                    if [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_SCHEMA]
+                        .iter()
+                        .any(|it| err.code() == Some(it)) => {}
+                result => return result.map_err(|err| format!("Postgres: {}", describe(&err))),
             }
         }
-        result.map_err(|err| format!("Postgres: {}", describe(&err)))
+
+        let table = self.find_or_create_table().await?;
+        *known.lock() = Some(table.clone());
+        self.query(&statement.replace(TABLE, &table), values)
+            .await
+            .map_err(|err| format!("Postgres: {}", describe(&err)))
+    }
+
+    /// A second table would be a second record, so none is created while the database has one.
+    async fn find_or_create_table(&self) -> Result<String, String> {
+        // A role without the right to create tables can use one that exists.
+        if let Some(table) = self.find_table().await? {
+            return Ok(table);
+        }
+
+        // The lock orders nodes that would create it in different schemas.
+        let create = format!(
+            "SET LOCAL search_path TO DEFAULT; DO $$ BEGIN PERFORM pg_advisory_xact_lock(hashtext('tumen_arbiter')); \
+             IF NOT EXISTS (SELECT {TABLES}) THEN CREATE TABLE tumen_arbiter (cluster text PRIMARY KEY, record text NOT NULL); \
+             END IF; END $$"
+        );
+        let created = self.query(&create, Values::default()).await;
+        match (self.find_table().await?, created) {
+            (Some(table), _) => Ok(table),
+            (None, Err(err)) => Err(format!("cannot create the table tumen_arbiter in Postgres: {}", describe(&err))),
+            (None, Ok(_)) => Err("Postgres has a table tumen_arbiter that this role may not read, or several outside its search_path; \
+                grant SELECT, INSERT and UPDATE on the cluster's table, and add its schema to the role's search_path"
+                .to_owned()),
+        }
+    }
+
+    /// Returns the table in the role's own `search_path`, or else the only one that the role may read. A `SET` of another
+    /// client, which a pooler may pass on, has no effect.
+    async fn find_table(&self) -> Result<Option<String>, String> {
+        let find = format!(
+            "SET LOCAL search_path TO DEFAULT; \
+             WITH tables AS (SELECT nspname, pg_class.oid = to_regclass('tumen_arbiter') AS is_in_path, \
+             has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(pg_class.oid, 'SELECT') AS is_readable {TABLES}) \
+             SELECT format('%I.tumen_arbiter', nspname) FROM tables \
+             WHERE is_in_path OR is_readable AND (SELECT count(*) FROM tables WHERE is_readable) = 1 \
+             ORDER BY is_in_path DESC NULLS LAST"
+        );
+        let row = self
+            .query(&find, Values::default())
+            .await
+            .map_err(|err| format!("Postgres: {}", describe(&err)))?;
+        Ok(row.and_then(|row| Some(row.try_get(0).ok()??.to_owned())))
     }
 
     async fn query(&self, statement: &str, values: Values<'_>) -> Result<Option<SimpleQueryRow>, Error> {
@@ -278,10 +340,20 @@ impl Connection {
 /// The client's error names only its kind, and has the reason as its source.
 fn describe(error: &Error) -> String {
     match (error.as_db_error(), error.source(), certificate_error(error)) {
-        (Some(rejection), ..) => rejection.message().to_owned(),
+        (Some(rejection), ..) => format!("{}{}", rejection.message(), remedy(rejection.code())),
         (None, Some(source), Some(reason)) => format!("{error}: {source}; {}", verifier::remedy(reason)),
         (None, Some(source), None) => format!("{error}: {source}"),
         (None, None, _) => error.to_string(),
+    }
+}
+
+fn remedy(code: &SqlState) -> &'static str {
+    match *code {
+        SqlState::INSUFFICIENT_PRIVILEGE => {
+            "; the role needs SELECT, INSERT and UPDATE on the table tumen_arbiter"
+        }
+        SqlState::READ_ONLY_SQL_TRANSACTION => "; connect to the primary, with a role that may write",
+        _ => "",
     }
 }
 

@@ -17,8 +17,9 @@ use tumen_core::partitions::request::{CallError, PublicCallError};
 use super::{Error, TypedError};
 
 /// The codes of transient errors. The caller of a handler that returns one receives the same code.
-const UNAVAILABLE: [&str; 21] = [
+const UNAVAILABLE: [&str; 22] = [
     "backlog_full",
+    "copy_full",
     "fenced",
     "index_not_ready",
     "lost",

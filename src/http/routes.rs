@@ -115,6 +115,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/arbiter", get(settings::arbiter))
         .route("/cluster/arbiter/former-copies", get(bootstrap::former_copies))
         .route("/cluster/arbiter/former-copies/{place}", delete(bootstrap::delete_former_copy))
+        .route("/cluster/arbiter/former-copies/{place}/restore", post(bootstrap::restore_former_copy))
         .route("/cluster/messages", get(backlog::backlog))
         .route("/cluster/messages/check", get(backlog::check))
         .route("/cluster/messages/failing", get(backlog::failing))

@@ -17,11 +17,12 @@ use tumen_actors::task;
 use tumen_actors::trace;
 use tumen_actors::transport::tls::read_certificates;
 use tumen_core::trace_context::TraceContext;
+use ureq::tls::{Certificate, ClientCert, PrivateKey};
 
 use crate::error::{Error, Result};
 use crate::https;
 
-/// Timeout of one request to the collector.
+/// Timeout of one request to the collector, without `OTEL_EXPORTER_OTLP_TIMEOUT`.
 const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 
 static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
@@ -51,24 +52,8 @@ pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<imp
         return Ok(None);
     }
 
-    let variable =
-        |name| std::env::var(format!("OTEL_EXPORTER_OTLP_{name}")).ok().filter(|value| !value.is_empty());
-    let Some(endpoint) = variable("TRACES_ENDPOINT").or_else(|| variable("ENDPOINT")) else {
-        return Ok(None);
-    };
-
-    let authorities = match variable("CERTIFICATE") {
-        Some(path) => read_certificates(path.as_ref()).map_err(Error::rejected)?,
-        None if endpoint.starts_with("https://") => {
-            return Err(Error::rejected(
-                "an https endpoint needs its authority in OTEL_EXPORTER_OTLP_CERTIFICATE",
-            ));
-        }
-        None => Vec::new(),
-    };
-
-    let agent = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(EXPORT_WITHIN));
-    let collector = Collector(agent.proxy(None).tls_config(https::trusting(&authorities)).build().into());
+    let Some(endpoint) = variable("ENDPOINT") else { return Ok(None) };
+    let collector = Collector::from_variables(&endpoint, variable)?;
     let exporter =
         SpanExporter::builder().with_http().with_http_client(collector).build().map_err(Error::rejected)?;
 
@@ -76,6 +61,14 @@ pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<imp
         PROVIDER.get_or_init(|| SdkTracerProvider::builder().with_batch_exporter(exporter).build());
     trace::EXPORTER.get_or_init(|| link);
     Ok(Some(tracing_opentelemetry::layer().with_tracer(provider.tracer("tumen")).with_location(false)))
+}
+
+/// Reads a variable of the exporter. The one for traces overrides the general one.
+fn variable(name: &str) -> Option<String> {
+    let read = |signal| {
+        std::env::var(format!("OTEL_EXPORTER_OTLP_{signal}{name}")).ok().filter(|value| !value.is_empty())
+    };
+    read("TRACES_").or_else(|| read(""))
 }
 
 /// Sends the waiting spans, within five seconds.
@@ -107,6 +100,51 @@ fn link(span: &Span, parent: Option<&TraceContext>) -> Option<TraceContext> {
 #[derive(Debug)]
 struct Collector(ureq::Agent);
 
+impl Collector {
+    /// The library applies these variables only to its own clients.
+    fn from_variables(endpoint: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        let authorities = match variable("CERTIFICATE") {
+            Some(path) => read_certificates(path.as_ref()).map_err(Error::rejected)?,
+            None if endpoint.starts_with("https://") => {
+                return Err(Error::rejected(
+                    "an https endpoint needs its authority in OTEL_EXPORTER_OTLP_CERTIFICATE",
+                ));
+            }
+            None => Vec::new(),
+        };
+        let identity = match (variable("CLIENT_CERTIFICATE"), variable("CLIENT_KEY")) {
+            (Some(chain), Some(key)) => Some(read_identity(&chain, &key)?),
+            (None, None) => None,
+            _ => {
+                return Err(Error::rejected(
+                    "set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY",
+                ));
+            }
+        };
+        let within = match variable("TIMEOUT").map(|text| text.trim().parse()) {
+            // The specification lets zero mean no limit.
+            Some(Ok(0)) => None,
+            Some(Ok(ms)) => Some(Duration::from_millis(ms)),
+            Some(Err(_)) => {
+                return Err(Error::rejected("OTEL_EXPORTER_OTLP_TIMEOUT must be a number of milliseconds"));
+            }
+            None => Some(EXPORT_WITHIN),
+        };
+
+        let agent =
+            ureq::Agent::config_builder().http_status_as_error(false).timeout_global(within).proxy(None);
+        Ok(Self(agent.tls_config(https::identified(&authorities, identity)).build().into()))
+    }
+}
+
+fn read_identity(chain: &str, key: &str) -> Result<ClientCert> {
+    let chain = read_certificates(chain.as_ref()).map_err(Error::rejected)?;
+    let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
+    let unusable = |err: &dyn std::fmt::Display| Error::rejected(format!("{key} has no private key: {err}"));
+    let pem = std::fs::read(key).map_err(|err| unusable(&err))?;
+    Ok(ClientCert::new_with_certs(&chain, PrivateKey::from_pem(&pem).map_err(|err| unusable(&err))?))
+}
+
 #[async_trait::async_trait]
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
@@ -116,5 +154,29 @@ impl HttpClient for Collector {
             warn(&head.status);
         }
         Ok(Response::from_parts(head, body.read_to_vec()?.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn collector(name: &str, value: &str) -> Result<Collector> {
+        Collector::from_variables("http://collector", |wanted| (wanted == name).then(|| value.to_owned()))
+    }
+
+    #[test]
+    fn the_client_follows_the_variables() {
+        let timeout = |text| collector("TIMEOUT", text).unwrap().0.config().timeouts().global;
+        assert_eq!([timeout("250"), timeout("0")], [Some(Duration::from_millis(250)), None]);
+
+        for (name, value, reason) in [
+            ("TIMEOUT", "soon", "milliseconds"),
+            ("CERTIFICATE", "/nowhere/ca.crt", "/nowhere/ca.crt"),
+            ("CLIENT_KEY", "client.key", "set both"),
+        ] {
+            let error = collector(name, value).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
     }
 }

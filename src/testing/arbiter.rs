@@ -12,6 +12,9 @@ use crate::arbiter::{Answer, Arbiter, CopyStore, Record};
 /// Time that a request takes to the store, and its answer back.
 const LATENCY: Duration = Duration::from_millis(2);
 
+/// Time by which a disturbed request is late.
+const DISTURBED_FOR: Duration = Duration::from_millis(500);
+
 /// The longest copy of the children in bytes, as in Postgres.
 const COPY_LEN_MAX: usize = 8 << 20;
 
@@ -44,6 +47,9 @@ struct Store {
     copy: [Option<String>; PART_SLOTS + 1],
     is_down: bool,
     loses_answers: bool,
+    /// One request in this many is disturbed. Zero: none is.
+    disturbed_every: u32,
+    requests: u32,
     cut_off: BTreeSet<usize>,
 }
 
@@ -70,6 +76,12 @@ impl TestArbiter {
     /// Applies each swap but then reports an error, until [`Self::heal`].
     pub fn lose_answers(&self) {
         self.store.lock().loses_answers = true;
+    }
+
+    /// Disturbs one request in `count` until [`Self::heal`], as a busy store does. In turn, such a request fails, takes half
+    /// a second longer, or fails after that time.
+    pub fn disturb_one_in(&self, count: u32) {
+        self.store.lock().disturbed_every = count;
     }
 
     /// Removes all faults.
@@ -112,6 +124,21 @@ impl TestArbiter {
         Self { node: Some(number), ..self.clone() }
     }
 
+    async fn disturb(&self) -> Result<(), &'static str> {
+        let turn = {
+            let mut store = self.store.lock();
+            store.requests += 1;
+            if store.requests.checked_rem(store.disturbed_every) != Some(0) {
+                return Ok(());
+            }
+            store.requests / store.disturbed_every % 3
+        };
+        if turn > 0 {
+            tokio::time::sleep(DISTURBED_FOR).await;
+        }
+        if turn == 1 { Ok(()) } else { Err("it is busy") }
+    }
+
     /// One way between the node and the store.
     async fn travel(&self) -> Result<(), &'static str> {
         tokio::time::sleep(LATENCY).await;
@@ -135,6 +162,7 @@ impl TestArbiter {
 impl Arbiter for TestArbiter {
     fn read(&self) -> Answer<'_, Option<Record>> {
         Box::pin(async {
+            self.disturb().await?;
             self.travel().await?;
             let text = self.store.lock().text_at(self.place).clone();
             let record = text.map(|text| Record::new(&text, &text));
@@ -145,6 +173,7 @@ impl Arbiter for TestArbiter {
 
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
         Box::pin(async move {
+            self.disturb().await?;
             self.travel().await?;
             let is_swapped = self.swap(expected, text)?;
             self.travel().await?;

@@ -124,7 +124,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     let mut before: Option<Vec<u8>> = None;
     for (key, change) in worker.parts(&after) {
         if before.as_ref().is_some_and(|before| *before >= key) {
-            let key = Shown(key);
+            let key = Shown(&key);
             return Err(rejected(format!(
                 "Backup::parts returns the key \"{key}\" after a greater or equal one"
             )));
@@ -136,7 +136,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         }
 
         let change = store(&change)
-            .map_err(|err| rejected(format!("the change for the key \"{}\" {err}", Shown(key))))?;
+            .map_err(|err| rejected(format!("the change for the key \"{}\" {err}", Shown(&key))))?;
         let len = key.len() + change.len();
         if len > capacity && !page.parts.is_empty() {
             page.more = true;

@@ -1,6 +1,7 @@
 //! Pods with an arbiter continue after any loss, and never run a singleton twice.
 
 mod application;
+mod confirming;
 mod copies;
 mod keeping;
 mod rejoining;
@@ -88,7 +89,7 @@ async fn an_ordinary_failover_needs_no_arbiter() {
 
     let begun = Instant::now();
     cluster.settle().await;
-    assert_eq!(draw(&cluster, "job").await, 1);
+    runs_within(&cluster, SECOND).await;
     assert!(begun.elapsed() < 2 * SECOND, "{:?}", begun.elapsed());
 }
 

@@ -107,3 +107,20 @@ fn the_manifests_ask_for_a_host_for_each_pod() {
         assert_eq!(value("minDomains: "), value("replicas: "), "{name}");
     }
 }
+
+/// The API server of `.ci/arbiters` checks the whole level. This finds the usual omissions without it.
+#[test]
+fn every_pod_of_the_manifests_has_what_the_security_level_restricted_demands() {
+    for name in ["kubernetes.yaml", "fleet.yaml", "fleet-arbiter.yaml", "backup.yaml"] {
+        let manifest =
+            std::fs::read_to_string(format!("{}/deploy/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        for needed in [
+            "runAsNonRoot: true",
+            "seccompProfile: { type: RuntimeDefault }",
+            "allowPrivilegeEscalation: false",
+            "drop: [ALL]",
+        ] {
+            assert!(manifest.contains(needed), "{name} lacks {needed}");
+        }
+    }
+}

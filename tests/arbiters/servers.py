@@ -194,7 +194,7 @@ class Pod(Process):
         variables = declared | paths | own | variables
 
         script = " && ".join([f"hostname {name}", *self.prepare_mounts(), 'exec "$0"'])
-        cookie = variables.pop("TUMEN_COOKIE", "the cookie that all these pods share")
+        cookie = variables.pop("TUMEN_COOKIE", "the-cookie-that-all-these-pods-share")
         for key, secret in ("TUMEN_COOKIE_FILE", cookie), ("TUMEN_HTTP_TOKEN_FILE", TOKEN):
             Path(paths[key]).write_text(secret)
             Path(paths[key]).chmod(0o440)

@@ -21,7 +21,8 @@ class Node(Process):
         flags = f"""node --cluster {cluster} --name pod-{number} --listen 127.0.0.1:{7090 + number} --http {self.http}
             --partitions 4 --arbiter {arbiter} --arbiter-window 4s --arbiter-may-lose-data --memory-only {more_flags}"""
         # Between real pods, a refused connection proves nothing.
-        variables = {"TUMEN_COOKIE": "the cookie that both pods share", "TUMEN_CRASH_PROOF": "never"}
+        variables = {"TUMEN_COOKIE": "the-cookie-that-both-pods-share", "TUMEN_CRASH_PROOF": "never"}
+        variables["TUMEN_HTTP_OPEN"] = "true"
         super().__init__(f"{cluster}-{number}", [TUMEN, *flags.split()], variables)
 
     def command(self, line):
@@ -58,8 +59,6 @@ class TwoCrashes(unittest.TestCase):
             first, second = pods
             for child in range(CHILDREN):
                 first.command(f"children start child-{child}")
-            # The copy of the children follows each change within a second.
-            time.sleep(3)
 
             # The first pod is the only voter, so the second one has to take over.
             first.kill()

@@ -23,7 +23,7 @@ class LonePod(unittest.TestCase):
         server = Postgres("lone", 5450)
         self.addCleanup(server.kill)
         flags = f"node --name lone --listen 127.0.0.1:7099 --http {HTTP} --partitions 4 --arbiter {server.url}"
-        variables = {"TUMEN_COOKIE": "the cookie of the only pod", "TUMEN_MEMORY_ONLY": "true"}
+        variables = {"TUMEN_COOKIE": "the-cookie-of-the-only-pod", "TUMEN_MEMORY_ONLY": "true"}
         pod = Process("lone-pod", [TUMEN, *flags.split()], variables)
         self.addCleanup(pod.kill)
 

@@ -2,7 +2,6 @@
 
 import json
 import random
-import re
 import signal
 import time
 import unittest
@@ -73,6 +72,21 @@ class Fleet:
         self.start_pod()
         self.report("both pods were stopped and replaced")
 
+    def test_a_takeover_succeeds_although_connections_keep_breaking(self):
+        voter, survivor = self.join(), self.join()
+        voter.kill()
+        killed = time.time()
+        # Requests fail for a moment in every four seconds, which is less than the window.
+        chain = f"type filter hook input priority 0; tcp dport {self.PORT} reject with tcp reset;"
+        while not self.first_write_after(killed):
+            self.assertLess(time.time() - killed, 4 * WINDOW_SECONDS)
+            run("nft", f"add table inet cut {{ chain input {{ {chain} }}; }}")
+            time.sleep(0.6)
+            run("nft delete table inet cut")
+            time.sleep(3.4)
+        survivor.wait_for_log("not read or written")
+        print(f"\n    the singleton wrote after {float(self.first_write_after(killed)) - killed:.1f} s", end=" ")
+
     def test_the_manifest_leaves_no_protection_off(self):
         pod = self.join()
         wait_for("no finding", lambda: "no problems found" in pod.doctor())
@@ -92,11 +106,11 @@ class Fleet:
         self.assertEqual(pod.get("/meta/cursor")["value"], 1)
         self.wait_for_health()
 
-        pod.put("/meta/cursor", 2)
-        time.sleep(3)
+        number = pod.put("/meta/cursor", 2)["number"]
         pod.kill()
         pod = self.join()
         self.assertEqual(pod.get("/meta/cursor")["value"], 2)
+        self.assertGreater(pod.put("/meta/cursor", 3)["number"], number)
         pod.wait_for_log("the last few seconds")
 
     def test_the_copy_writes_bytes_as_the_changes_do(self):
@@ -125,22 +139,25 @@ class Fleet:
             self.assertTrue(self.head())
         self.assert_restored_after_a_crash(values)
 
-    def test_the_manual_restores_the_copy_of_another_cookie(self):
+    def test_the_command_restores_the_copy_of_another_cookie(self):
         first = self.join()
         values = self.fill(first, 100)
         first.kill()
-        cookie = "the cookie after the change of all pods"
+        cookie = "the-cookie-after-the-change-of-all-pods"
         pod = self.start_pod(TUMEN_COOKIE=cookie)
-        wait_for("the founding", lambda: pod.command("cluster found"))
+        wait_for("the founding", lambda: pod.command("cluster found --yes"))
         wait_for("the former copy", lambda: '"place":4' in pod.command("cluster former-copies --json"))
         self.fill(pod, 100)
-        pod.kill(signal.SIGTERM)
 
-        self.restore_former_copy((DEPLOY / "../docs/reference/arbiters.md").read_text())
-        pod = self.join(TUMEN_COOKIE=cookie)
-        self.assertEqual({key: pod.get(key)["value"] for key in values}, values)
-        self.assertRegex(pod.command("cluster former-copies"), r"4 +20")
-        pod.command("cluster former-copies --delete 4")
+        # The former copy is sealed with its own cookie.
+        restore = "cluster former-copies --restore 4 --yes"
+        self.assertIn("sealed with another cookie", pod.run_command(restore).stderr)
+        pod.kill(signal.SIGTERM)
+        pod = self.join(TUMEN_COOKIE=f"{cookie}\nthe-cookie-that-all-these-pods-share")
+        self.assertIn("is restored", pod.command(restore))
+        wait_for("the former values", lambda: {key: pod.get(key)["value"] for key in values} == values)
+        for place in 3, 4:
+            pod.command(f"cluster former-copies --delete {place} --yes")
         self.assertIn("keeps no copy", pod.command("cluster former-copies"))
 
     def test_connections_that_a_firewall_forgets_pause_nothing(self):
@@ -163,10 +180,10 @@ class Fleet:
         self.assert_restored_after_a_crash(values)
 
     def test_a_last_copy_that_fails_makes_the_stop_fail(self):
-        pod = self.join()
+        pod = self.join(TUMEN_STOP_DEADLINE="10s")
         self.server.kill()
         self.addCleanup(self.server.start)
-        pod.put("/meta/cursor", 1)
+        self.assertRaises(OSError, pod.put, "/meta/cursor", 1)
         pod.kill(signal.SIGTERM)
         self.assertEqual(pod.process.returncode, 1)
         pod.wait_for_log("without storing the last copy")
@@ -245,6 +262,12 @@ class Fleet:
         self.assertRaises(OSError, pod.get, "/ready")
         pod.kill()
 
+    def expect_failing_claim(self, remedy):
+        pod = self.start_pod()
+        wait_for("the remedy", lambda: remedy in pod.doctor())
+        self.assertIn("arbiter_failing", pod.command("health --json"))
+        self.assertNotIn("cluster recover", pod.doctor())
+
     def running(self):
         return [pod for pod in self.pods if pod.process.returncode is None]
 
@@ -306,12 +329,13 @@ class Row(Fleet, unittest.TestCase):
     def test_pods_with_a_copy_of_the_database_stay_out(self):
         production = self.join()
         self.server.sql("CREATE SCHEMA staging AUTHORIZATION shop")
+        self.addCleanup(self.server.sql, "DROP SCHEMA staging CASCADE")
         self.server.sql("CREATE TABLE staging.tumen_arbiter AS TABLE tumen_arbiter")
         self.server.sql("ALTER TABLE staging.tumen_arbiter OWNER TO shop, ADD PRIMARY KEY (cluster)")
         copied = self.server.sql("TABLE staging.tumen_arbiter")
         url = f"{self.URL}&options=-csearch_path%3Dstaging"
 
-        stranger = self.start_pod(TUMEN_ARBITER=url, TUMEN_COOKIE="the cookie of the pods for staging")
+        stranger = self.start_pod(TUMEN_ARBITER=url, TUMEN_COOKIE="the-cookie-of-the-pods-for-staging")
         twin = self.start_pod(TUMEN_ARBITER=url)
         twin.wait_for_log("renews another record")
         self.assertNotEqual(twin.process.wait(timeout=30), 0)
@@ -322,6 +346,19 @@ class Row(Fleet, unittest.TestCase):
         self.assertEqual(self.server.sql("TABLE staging.tumen_arbiter"), copied)
         self.assertEqual(self.database.sql("SELECT DISTINCT node FROM writes"), production.name)
         self.assertEqual(production.get("/health/cluster")["status"], "healthy")
+
+    def test_another_search_path_leads_to_the_same_table(self):
+        first = self.join()
+        self.server.sql("CREATE SCHEMA other AUTHORIZATION shop; ALTER ROLE shop SET search_path = other")
+        self.addCleanup(self.server.sql, "ALTER ROLE shop RESET ALL; DROP SCHEMA other")
+        second = self.join()
+        self.assertEqual(second.get("/cluster")["id"], first.get("/cluster")["id"])
+        self.assertEqual(self.server.sql("SELECT count(*) FROM pg_class WHERE relname = 'tumen_arbiter'"), "1")
+
+    def test_health_names_a_role_that_can_only_read(self):
+        self.server.sql("CREATE TABLE tumen_arbiter (cluster text PRIMARY KEY, record text NOT NULL)")
+        self.server.sql("GRANT SELECT ON tumen_arbiter TO shop")
+        self.expect_failing_claim("needs SELECT, INSERT and UPDATE")
 
     def test_a_locked_table_ties_up_no_connections(self):
         pod = self.join()
@@ -337,9 +374,6 @@ class Row(Fleet, unittest.TestCase):
             start = len(self.server.log.read_text())
             self.join().kill(signal.SIGTERM)
             self.assertEqual("tumen-copy=" in self.server.log.read_text()[start:], is_logged)
-
-    def restore_former_copy(self, manual):
-        self.server.sql(re.search(r'psql -c "(UPDATE[^"]*)"', manual)[1])
 
     def logged_bytes(self):
         return int(self.server.sql("SELECT pg_current_wal_insert_lsn() - '0/0'"))
@@ -396,6 +430,7 @@ class Lease(Fleet, unittest.TestCase):
         self.assertGreaterEqual(len(manifests), 3)
         for path in manifests:
             self.server.kubectl(f"create namespace {path.stem}")
+            self.server.kubectl(f"label namespace {path.stem} pod-security.kubernetes.io/warn=restricted")
             self.server.kubectl(f"apply --validate=strict --warnings-as-errors -n {path.stem} --filename", path)
 
     def test_the_scheduler_puts_no_two_pods_on_one_host_during_a_drain(self):
@@ -423,6 +458,12 @@ class Lease(Fleet, unittest.TestCase):
             kubectl("taint node host-0 node.kubernetes.io/unschedulable-")
             self.wait_for_placement(hosts, pending=0)
             kubectl("delete pods,nodes --all --force")
+
+    def test_health_names_a_role_that_cannot_create(self):
+        change = [{"op": "replace", "path": "/rules/0/verbs", "value": ["get", "update"]}]
+        self.server.kubectl("patch role fleet --type json --patch", json.dumps(change))
+        self.addCleanup(self.server.kubectl, "apply --filename", DEPLOY / "fleet-arbiter.yaml")
+        self.expect_failing_claim("needs get, create and update")
 
     def test_the_rights_end_at_the_lease_of_the_manifest(self):
         self.expect_refusal("needs get, create and update", "kubernetes://other")
@@ -467,11 +508,6 @@ class Lease(Fleet, unittest.TestCase):
             return sorted(pod["spec"].get("nodeName", "") for pod in pods if pod["status"].get("conditions"))
 
         wait_for(f"one pod on each of {hosts}", lambda: placement() == [""] * pending + hosts)
-
-    def restore_former_copy(self, manual):
-        template = re.search(r"--template '(.*)'", manual)[1]
-        (FOLDER / "former.json").write_text(self.server.kubectl("get lease fleet-copy-4 --template", template))
-        self.server.kubectl("patch lease fleet --patch-file former.json")
 
     def logged_bytes(self):
         return metric("127.0.0.1:2379", "etcd_disk_wal_write_bytes_total")

@@ -54,7 +54,7 @@ class Succession(unittest.TestCase):
     def test_a_frozen_voter_adopts_the_copy_of_its_dead_successor(self):
         voter, other = self.join(0), self.join(1)
         voter.request("/meta/count", 2)
-        time.sleep(3)
+        voter.command("children start gone")
 
         voter.process.send_signal(signal.SIGSTOP)
         other.kill()
@@ -62,7 +62,7 @@ class Succession(unittest.TestCase):
         other.wait_until_ready()
         other.request("/meta/count", 1000)
         other.command("children start late")
-        time.sleep(10)
+        other.command("children stop gone --yes")
         other.kill()
 
         voter.process.send_signal(signal.SIGCONT)
@@ -71,6 +71,20 @@ class Succession(unittest.TestCase):
         self.assertEqual(voter.request("/meta/count")["value"], 1000)
         wait_for("the successor's child", lambda: voter.command("children echo late hello"))
         self.assertIn("keeps no copy", voter.command("cluster former-copies"))
+        self.assertNotIn("gone", voter.command("children"))
+
+    def test_a_frozen_pod_brings_no_child_back_to_its_successor(self):
+        frozen = self.join(0)
+        frozen.command("children start gone")
+        frozen.process.send_signal(signal.SIGSTOP)
+        successor = self.join(1)
+        successor.command("children stop gone --yes")
+
+        frozen.process.send_signal(signal.SIGCONT)
+        wait_for("the rejoining", lambda: frozen.request("/cluster")["id"] == successor.request("/cluster")["id"])
+        frozen.wait_until_ready()
+        time.sleep(2)
+        self.assertNotIn("gone", frozen.command("children"))
 
     def test_an_isolated_voter_acknowledges_nothing_that_its_successor_misses(self):
         # The voter reaches Postgres at an address of its own, so that a rule can match its connections.

@@ -8,9 +8,9 @@ import { tmpdir } from "node:os";
 import { test } from "node:test";
 
 import { freeAddresses, startCluster } from "./cluster.js";
-import { checkViews, eventually, open, shows, start } from "./support.js";
+import { checkViews, eventually, open, shows, start, TOKEN } from "./support.js";
 
-const get = async (url) => (await fetch(url)).json();
+const get = async (url) => (await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } })).json();
 const source = (path) => readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
 
 async function listen(handler) {

@@ -24,12 +24,16 @@ export async function eventually(check) {
   }
 }
 
+/** The token that the nodes take for their generated one. */
+export const TOKEN = "generated-token-of-all-nodes-of-the-tests";
+
 /** Starts a program of the dev build. `child.output` collects its stdout. */
 export function start(test, program, args, variables = {}) {
   const state = mkdtempSync(`${tmpdir()}/tumen-console-`);
   // Nodes of one user find the same cookie.
   mkdirSync(`${state}/tumen`);
   writeFileSync(`${state}/tumen/cookie`, "generated-for-all-nodes-of-the-tests");
+  writeFileSync(`${state}/tumen/token`, TOKEN);
   const storage = variables.TUMEN_DATA_DIR ? {} : { TUMEN_MEMORY_ONLY: "true" };
   const env = { PATH, XDG_STATE_HOME: state, TUMEN_HTTP_OPEN: "true", ...storage, ...variables };
   const child = Object.assign(spawn(`${TARGET_DIR}/debug/${program}`, args, { env, stdio: ["ignore", "pipe", "ignore"] }), { output: "" });

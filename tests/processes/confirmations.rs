@@ -34,6 +34,7 @@ fn each_deleting_command_asks_at_a_terminal() {
     for command in [
         "children stop one",
         "cluster former-copies --delete 4",
+        "cluster former-copies --restore 4",
         "cluster found",
         "config delete key",
         "entity delete cart 7",

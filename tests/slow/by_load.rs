@@ -267,7 +267,7 @@ async fn a_hot_key_stays_and_is_named() {
 
     let hot = cluster.node(2).admin().load_balance().await.unwrap().hot_keys;
     let subjects: Vec<_> = hot.into_iter().map(|it| it.subject).collect();
-    assert_eq!(subjects, [format!("entity account/{}", key(keys[0]).escape_debug())]);
+    assert_eq!(subjects, [format!("entity account/{}", key(keys[0]))]);
 }
 
 #[tokio::test]

@@ -159,7 +159,15 @@ impl Life {
         self.come_to_rest(&format!("{step:?}")).await;
 
         let events = model(|model| std::mem::take(&mut model.events));
-        let outcome = Outcome { platform: self.platform, terms, events, saved_before, previous_loss };
+        let is_store_restored = matches!(step, Step::RestoreDatabase);
+        let outcome = Outcome {
+            platform: self.platform,
+            terms,
+            is_store_restored,
+            events,
+            saved_before,
+            previous_loss,
+        };
         if let Err(err) = self.check_promises(&outcome).await {
             panic!("after {step:?}: {err}");
         }

@@ -14,14 +14,17 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::backoff::Backoff;
 use tumen_core::ids::{NodeBoot, PartitionId};
+use tumen_core::names::arbiter::cluster_copy::CopyPoint;
 use tumen_core::names::children::tree;
 use tumen_core::names::registry::directory::Refused;
-use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request};
+use tumen_core::names::registry::request::{CopyEffect, DirectoryReply, EntryState, Request};
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason, directory_of};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
 
+use super::copy_waits::NotAdmitted;
 use super::directory_worker::{encode_body, request_message};
+use super::peer_requests::PeerRequests;
 use super::pending_reclaims::PendingReclaims;
 use super::table::NameTable;
 use crate::codec;
@@ -40,11 +43,63 @@ pub(crate) struct DirectoryClient {
     pub(crate) table: NameTable,
     pub(crate) router: Router,
     pub(crate) reclaims: Arc<PendingReclaims>,
+    pub(crate) peers: PeerRequests,
 }
 
 impl DirectoryClient {
-    /// Sends a request to the name's directory, and waits until this node has applied the result.
+    /// Sends a request to the name's directory, and waits until this node has applied the result. In a cluster that relies
+    /// on the arbiter's copy, it also waits until the copy has the result.
     pub(crate) async fn send(&self, request: &Request, deadline: Instant) -> Result<EntryState, NameFailure> {
+        let effect = request.copy_effect();
+        let added_len = || if effect == CopyEffect::Changes { self.added_len(request) } else { 0 };
+        let _admission = self.peers.admit_to_copy(added_len, deadline).await.map_err(|err| match err {
+            NotAdmitted::Full => NameFailure::CopyFull,
+            NotAdmitted::Busy => CallError::Overloaded.into(),
+        })?;
+
+        let directory = directory_of(request.name());
+        let (outcome, position) = match self.commit(request, deadline).await {
+            Ok((state, position)) => (Ok(state), position),
+            // An earlier attempt may have made this deletion, and the copy may not have it yet.
+            Err(err @ NameFailure::Refused(Refused::NotFound(_)))
+                if effect == CopyEffect::Deletes && self.peers.is_copy_awaited() =>
+            {
+                (Err(err), self.commit(&self.no_change(directory), deadline).await?.1)
+            }
+            Err(err) => return Err(err),
+        };
+        if effect != CopyEffect::None {
+            let point = CopyPoint::Directory(directory, position);
+            let copying = self.peers.await_copy(point, effect == CopyEffect::Deletes, deadline);
+            copying.await.map_err(NameFailure::NotDurable)?;
+        }
+        outcome
+    }
+
+    /// Estimates the number of bytes that a request adds to its directory.
+    fn added_len(&self, request: &Request) -> usize {
+        match request {
+            Request::InTree { request, .. } => self.added_len(request),
+            Request::Start { name, spec, value } if self.table.claim(name).is_none() => {
+                name.as_bytes().len() + spec.args.len() + value.len()
+            }
+            Request::PutMeta { key, value } => {
+                value.len().saturating_sub(self.table.meta(key).map_or(0, |meta| meta.value.len()))
+            }
+            Request::Save { saved, .. } => saved
+                .state
+                .len()
+                .saturating_sub(self.table.saved_state(&saved.name).map_or(0, |state| state.len())),
+            _ => 0,
+        }
+    }
+
+    /// Like [`Self::send`], but doesn't wait for the copy. Also returns the position of the result.
+    pub(super) async fn commit(
+        &self,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<(EntryState, LogPosition), NameFailure> {
         let directory = directory_of(request.name());
         let body = encode_body(request);
 
@@ -86,7 +141,7 @@ impl DirectoryClient {
                     if self.reclaims.left_count() != left_count {
                         continue;
                     }
-                    return Ok(done);
+                    return Ok((done, at));
                 }
                 // Either the directory's node still has an older snapshot, or this node is about to become a member.
                 Err(Refused::NoMember(node))
@@ -112,10 +167,13 @@ impl DirectoryClient {
         directory: PartitionId,
         deadline: Instant,
     ) -> Result<(), NameFailure> {
+        self.commit(&self.no_change(directory), deadline).await.map(drop)
+    }
+
+    fn no_change(&self, directory: PartitionId) -> Request {
         // No actor has this number. So the request changes nothing, and primaries of every version respond to it.
         let holder = ActorAddress { node: self.me.clone(), actor: u64::MAX };
-        let name = tree::key_in(directory, String::new());
-        self.send(&Request::Release { name, holder, reason: Reason::Normal }, deadline).await.map(drop)
+        Request::Release { name: tree::key_in(directory, String::new()), holder, reason: Reason::Normal }
     }
 
     /// Waits until this node has applied a directory's log up to `position`.

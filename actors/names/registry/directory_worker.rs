@@ -297,6 +297,13 @@ impl Primary {
             return Ok(encode_body(&DirectoryReply::Ok(EntryState { number: None })));
         }
 
+        if let Request::Discard(surplus) = &request {
+            if self.is_restoring_for(surplus.lineage) {
+                surplus.changes(&self.directory).iter().try_for_each(|change| self.commit(change))?;
+            }
+            return Ok(encode_body(&DirectoryReply::Ok(EntryState { number: None })));
+        }
+
         self.open()?;
         if let Request::Shards { set, order, from } = &request {
             return Ok(encode_body(&self.handle_order(set, order, from)?));
@@ -351,11 +358,16 @@ impl Primary {
         fences::opening(&self.directory, self.id, snapshot).map_or(Ok(()), |change| self.commit(&change))
     }
 
-    /// Logs a part of the arbiter's copy. A part that arrives late must not change a directory that is already serving.
+    /// A step of a restore that arrives late must not change a directory that is already serving.
+    fn is_restoring_for(&self, lineage: Lineage) -> bool {
+        self.context.table.state_awaits_copy(self.id, &self.directory)
+            && self.context.snapshots.newest().is_some_and(|it| Lineage::from(&*it) == lineage)
+    }
+
+    /// Logs a part of the arbiter's copy.
     fn restore(&mut self, part: &Part) -> Result<(), CallError> {
         let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
-        let awaits_copy = self.context.table.state_awaits_copy(self.id, &self.directory);
-        if !awaits_copy || part.lineage != Lineage::from(&*snapshot) || !part.is_next(&self.directory) {
+        if !self.is_restoring_for(part.lineage) || !part.is_next(&self.directory) {
             return Ok(());
         }
 
@@ -486,6 +498,7 @@ impl Primary {
             Request::TransferClaim(_)
             | Request::InTree { .. }
             | Request::Restore(_)
+            | Request::Discard(_)
             | Request::Shards { .. }
             | Request::Job { .. } => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),

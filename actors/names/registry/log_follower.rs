@@ -141,6 +141,7 @@ impl LogFollower {
             | PeerReply::BusyChildren(_)
             | PeerReply::Handed(_)
             | PeerReply::LostHandovers(_)
+            | PeerReply::Copied(..)
             | PeerReply::StopStage(_) => {}
         }
         None

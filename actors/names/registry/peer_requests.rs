@@ -11,6 +11,7 @@
 //!  BusyChildren                ─▶ their names                 before a rebalance picks children
 //!  Handed{name, number, from}  ─▶ the next piece              before the start that follows a large handover
 //!  LostHandovers               ─▶ their kinds                 before a rebalance, and after the first move of each kind
+//!  AwaitCopy(change)           ─▶ Copied                      before a change is acknowledged that needs the arbiter's copy
 //! ```
 
 use std::sync::Arc;
@@ -21,8 +22,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::cluster::arbiter::is_copy_awaited;
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{Boot, ClusterId, NodeBoot, NodeName, PartitionId};
+use tumen_core::names::arbiter::cluster_copy::CopyPoint;
 use tumen_core::names::children::running_children::RunningChildren;
 use tumen_core::names::registry::era::Era;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason, directory_of};
@@ -30,6 +35,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::supervision::ActorName;
 
+use super::copy_waits::{Admission, Awaited, CopyWaits, NotAdmitted, Room};
 use super::local_actors::LocalActors;
 use super::partial_directory::{EncodedPart, EncodedStep};
 use super::pending_reclaims::PendingReclaims;
@@ -85,6 +91,8 @@ pub(crate) enum PeerRequest {
     },
     /// Requests the kinds of which that node has recently lost a handover.
     LostHandovers,
+    /// Waits at most this long until the arbiter's copy has a change. Needs a cluster of 0.2.0.
+    AwaitCopy(Awaited, Duration),
 }
 
 /// The response to a request.
@@ -110,6 +118,8 @@ pub(crate) enum PeerReply {
     Handed(Option<Bytes>),
     /// The kinds of the handovers that the node has recently lost.
     LostHandovers(Vec<String>),
+    /// Whether the copy has the change, and its room.
+    Copied(Result<(), String>, Room),
 }
 
 /// The bytes of a large [handover](crate::names::children::handovers), on the previous instance's node.
@@ -146,6 +156,7 @@ pub(crate) struct PeerRequests {
     pub(crate) running_children: Arc<Mutex<RunningChildren>>,
     pub(crate) reclaims: Arc<PendingReclaims>,
     pub(crate) stop_stage: Arc<Mutex<StopStage>>,
+    pub(crate) copy_waits: Arc<CopyWaits>,
     pub(crate) link: Arc<SupervisionLink>,
     /// By the name and the number of their instances.
     pub(crate) handovers: Arc<Mutex<SortedMap<(Name, FencingToken), KeptHandover>>>,
@@ -201,6 +212,81 @@ impl PeerRequests {
         });
         let all = task::join_all(confirmations);
         tokio::time::timeout_at(deadline, all).await.map(drop).map_err(|_| NameFailure::NotVisible)
+    }
+
+    /// Returns whether the cluster relies on the arbiter's copy.
+    pub(crate) fn is_copy_awaited(&self) -> bool {
+        self.snapshots.newest().is_some_and(|it| is_copy_awaited(&it))
+    }
+
+    /// Reserves room in the arbiter's copy for the number of bytes that `added_len` returns, if the cluster relies on the copy.
+    pub(crate) async fn admit_to_copy(
+        &self,
+        added_len: impl FnOnce() -> usize,
+        deadline: Instant,
+    ) -> Result<Option<Admission<'_>>, NotAdmitted> {
+        match self.is_copy_awaited().then(added_len) {
+            None | Some(0) => Ok(None),
+            Some(len) => self.copy_waits.admit(len, deadline).await.map(Some),
+        }
+    }
+
+    /// Waits until the arbiter's copy has a change, if the cluster relies on the copy. The error says why it doesn't.
+    pub(crate) async fn await_copy(
+        &self,
+        point: CopyPoint,
+        is_deletion: bool,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let Some(snapshot) = self.snapshots.newest().filter(|it| is_copy_awaited(it)) else { return Ok(()) };
+        let awaited = Awaited { lineage: Lineage::from(&*snapshot), point, is_deletion };
+        let is_caller = snapshot.member(self.me.node.as_str()).is_some_and(|it| it.info.is_caller());
+        let may_ask = snapshot.is_at(Release::V0_2_0);
+        if is_caller && !may_ask {
+            return Ok(());
+        }
+
+        let mut failure = "the leader has not written it in time".to_owned();
+        while let Some(leader) = self.snapshots.newest().map(|it| it.leader.clone()) {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if !may_ask || leader == self.me.node {
+                break;
+            }
+            if left < 2 * RETRY_AFTER {
+                return Err(failure);
+            }
+
+            match self.ask_leader_for_copy(&leader, awaited, left).await {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(reason)) if matches!(self.copy_waits.room(), Room::Exceeded) => return Err(reason),
+                Some(Err(reason)) => failure = reason,
+                // The leader is gone or has stopped, so a member writes the copy itself.
+                None if !is_caller => break,
+                None => {}
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        self.copy_waits.wait(awaited, deadline).await
+    }
+
+    /// Returns `None` if the leader doesn't respond, or is replaced.
+    async fn ask_leader_for_copy(
+        &self,
+        leader: &NodeName,
+        awaited: Awaited,
+        within: Duration,
+    ) -> Option<Result<(), String>> {
+        // The response needs time too.
+        let request = PeerRequest::AwaitCopy(awaited, within.saturating_sub(RETRY_AFTER));
+        let mut snapshots = self.snapshots.subscribe();
+        let reply = tokio::select! {
+            biased;
+            reply = tokio::time::timeout(within, self.send(leader, &request)) => reply.ok()??,
+            _ = snapshots.wait_for(|it| it.as_ref().is_none_or(|it| it.leader != *leader)) => return None,
+        };
+        let PeerReply::Copied(outcome, room) = reply else { return None };
+        self.copy_waits.set_room(room);
+        Some(outcome)
     }
 
     /// Waits until an actor on any node has exited, and returns the reason.
@@ -274,6 +360,10 @@ impl PeerRequests {
                 } else {
                     PeerReply::NotYet
                 }
+            }
+            PeerRequest::AwaitCopy(awaited, within) => {
+                let copied = self.copy_waits.wait(awaited, Instant::now() + within.min(HOLD_MAX)).await;
+                PeerReply::Copied(copied, self.copy_waits.room())
             }
             PeerRequest::StopStage => PeerReply::StopStage(*self.stop_stage.lock()),
             PeerRequest::BusyChildren => {

@@ -13,6 +13,9 @@
 //! again. So no client has to rely on the dropped cluster. The memory of a child's instance is lost, and the
 //! directories of the next cluster use numbers of their own. A node that changes sides keeps its children running, and
 //! the directories adopt them. So if both sides have a name, either holder can keep it.
+//!
+//! If the arbiter's copy has all that a cluster has acknowledged, its successor decides which children exist. A node then
+//! claims only the names of its hosted actors, so that no child returns that the successor has terminated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::cluster::arbiter::is_copy_awaited;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::children::tree::{Link, Record};
@@ -92,6 +96,8 @@ enum ReclaimKind {
         /// False if the caller of its first start still waits for the result.
         has_run: bool,
     },
+    /// A child that the next cluster has from the arbiter's copy, if it still exists. Its messages wait until that is known.
+    CopiedChild(Arc<Specification>),
     Meta,
 }
 
@@ -120,10 +126,17 @@ impl Reclaimer {
     pub(crate) fn handle_cluster_left(&self) {
         self.reclaims.handle_left();
         let meta = if self.each_side_serves { self.meta_items(|_| true) } else { Vec::new() };
+        let is_in_copy = self.last_snapshot.lock().as_deref().is_some_and(is_copy_awaited);
         let items: Vec<ReclaimItem> = {
             let mut pending = self.reclaims.lock();
             let items = self.table.all_claims().into_iter().filter_map(|(name, claim)| {
-                let one = self.reclaim_item(&name, &claim);
+                let mut one = self.reclaim_item(&name, &claim);
+                if is_in_copy
+                    && let Some(one) = &mut one
+                    && let ReclaimKind::Child { spec, .. } = &one.kind
+                {
+                    one.kind = ReclaimKind::CopiedChild(Arc::clone(spec));
+                }
                 self.publish_left(&name, &claim, one.is_some());
                 one
             });
@@ -147,7 +160,7 @@ impl Reclaimer {
     /// Called when a directory has lost too many replicas, and continues with what is left. Once the directory serves,
     /// this node claims again everything that it knows about it.
     pub(crate) fn handle_directory_lost(&self, directory: PartitionId) {
-        let items = self.begin_reclaim(&[directory]);
+        let items = self.begin_reclaim(&[directory], |_| false);
         self.supervisor.port().cast(DistributedSupervisorMsg::DirectoryLost(directory));
         self.spawn_reclaim(items);
     }
@@ -164,16 +177,26 @@ impl Reclaimer {
         let lost: Vec<PartitionId> =
             directories().filter(|id| Era::of(snapshot, *id) > Era::of(&previous, *id)).collect();
         if !lost.is_empty() {
-            self.spawn_reclaim(self.begin_reclaim(&lost));
+            let has_copy_all = previous.generation != snapshot.generation && is_copy_awaited(&previous);
+            let copy_decides = |directory| has_copy_all || self.table.directory_awaits_copy(directory);
+            self.spawn_reclaim(self.begin_reclaim(&lost, copy_decides));
         }
     }
 
-    /// Returns all that this node knows of these directories, and marks it as pending.
-    fn begin_reclaim(&self, lost: &[PartitionId]) -> Vec<ReclaimItem> {
+    /// Returns all that this node knows of these directories, and marks it as pending. Where the arbiter's copy decides,
+    /// that is only the names of hosted actors.
+    fn begin_reclaim(
+        &self,
+        lost: &[PartitionId],
+        copy_decides: impl Fn(PartitionId) -> bool,
+    ) -> Vec<ReclaimItem> {
         let is_lost = |name: &Name| lost.contains(&directory_of(name));
         let claims = self.table.all_claims().into_iter().filter(|(name, _)| is_lost(name));
         let items = claims.filter_map(|(name, claim)| self.reclaim_item(&name, &claim));
-        let items: Vec<ReclaimItem> = items.chain(self.meta_items(is_lost)).collect();
+        let mut items: Vec<ReclaimItem> = items.chain(self.meta_items(is_lost)).collect();
+        items.retain(|one| {
+            matches!(one.kind, ReclaimKind::Name { .. }) || !copy_decides(directory_of(&one.name))
+        });
 
         let mut pending = self.reclaims.lock();
         for one in &items {
@@ -276,7 +299,7 @@ impl Reclaimer {
         let (own, others): (Vec<ReclaimItem>, Vec<ReclaimItem>) =
             items.into_iter().partition(|one| match &one.kind {
                 ReclaimKind::Child { ran_on, .. } => ran_on.as_ref() == Some(&self.me),
-                ReclaimKind::Name { .. } | ReclaimKind::Meta => true,
+                ReclaimKind::Name { .. } | ReclaimKind::CopiedChild(_) | ReclaimKind::Meta => true,
             });
         tokio::join!(self.reclaim_each(own), self.reclaim_each(others));
     }
@@ -325,11 +348,25 @@ impl Reclaimer {
                 }
                 None => Request::Start { name, spec: Arc::clone(spec), value },
             },
+            ReclaimKind::CopiedChild(_) => return None,
             ReclaimKind::Meta => Request::TransferMeta { key: name, value },
         })
     }
 
+    /// Waits until this node knows the child's directory in the next cluster.
+    async fn await_copied(&self, one: &ReclaimItem) {
+        while self.directories.catch_up(directory_of(&one.name), Instant::now() + TRY_WITHIN).await.is_err() {
+            tokio::time::sleep(RECLAIM_RETRY_AFTER).await;
+        }
+        if self.table.claim(&one.name).is_none() {
+            self.handle_lost(one, &Refused::NotFound(one.name.clone()));
+        }
+    }
+
     async fn reclaim_one(&self, one: &ReclaimItem) {
+        if matches!(one.kind, ReclaimKind::CopiedChild(_)) {
+            return self.await_copied(one).await;
+        }
         if !self.should_reclaim(one).await {
             return;
         }
@@ -343,8 +380,11 @@ impl Reclaimer {
             }
 
             let request = request.in_tree(record);
-            match self.directories.send(&request, Instant::now() + TRY_WITHIN).await {
-                Ok(EntryState { number: Some(number) }) if matches!(one.kind, ReclaimKind::Child { .. }) => {
+            // The copy gets a directory only after its claims have ended, so they can't wait for it.
+            match self.directories.commit(&request, Instant::now() + TRY_WITHIN).await {
+                Ok((EntryState { number: Some(number) }, _))
+                    if matches!(one.kind, ReclaimKind::Child { .. }) =>
+                {
                     // If the directory started the child instead of adopting it, none continues to run here under that
                     // name.
                     let adopted = DistributedSupervisorMsg::Adopted(one.name.clone(), number);
@@ -438,7 +478,7 @@ impl Reclaimer {
                 self.actors.remove_lost(&lost, *actor);
                 (Some(me(*actor)), None)
             }
-            ReclaimKind::Child { spec, .. } => {
+            ReclaimKind::Child { spec, .. } | ReclaimKind::CopiedChild(spec) => {
                 let kept = self.supervisor.orphaned_actor(&one.name);
                 if kept.is_some() {
                     let message = DistributedSupervisorMsg::NameLost(one.name.clone(), reason.clone());

@@ -20,7 +20,7 @@
 //! | Time | Event | Record | Copy |
 //! |---|---|---|---|
 //! | 0 s | A leads. It renews the record every 2 s, and writes each change to the copy | 7/0 | 7/0 |
-//! | 1 s | A child saves 42. A writes that to the copy, and crashes before B's replica has it | 7/0 | 7/0, with 42 |
+//! | 1 s | B's replica has fallen behind. A child saves 42, A writes that to the copy, and crashes | 7/0 | 7/0, with 42 |
 //! | 11 s | All permits have expired. B reads the copy, and swaps its claim in | 7/1 | 7/0, with 42 |
 //! | | B *adopts* the copy: it relabels it, so that a late write by A fails | 7/1 | 7/1, with 42 |
 //! | | B keeps each of its directories that is as new as the copy's. The child's directory is older, and serves once it is restored | 7/1 | 7/1, with 42 |
@@ -31,7 +31,7 @@
 //! **At most one lineage has a permit, and a directory serves in a new lineage only once it has the newer of the survivor's data and
 //! the copy.** The order of a takeover ensures that, wherever a node crashes: read the copy, claim the record, adopt the copy, begin
 //! the lineage, restore. An unfinished directory never enters the copy, so the next takeover can always start again from there.
-//! The rules are A1 to A23 in `docs/internals/protocol.md`.
+//! The rules are A1 to A25 in `docs/internals/protocol.md`.
 //!
 //! # Files
 //! [`tumen_core::cluster::arbiter::Watch`] makes the decisions about the record. This file reads the record and carries them out.
@@ -45,7 +45,7 @@
 //! | File | Job |
 //! |---|---|
 //! | `takeover` | claims the record, leaves a cluster that has lost it, or releases it |
-//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, `preserving` saves the data that a takeover would overwrite, and `ending` writes the last copy |
+//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, `preserving` saves the data that a takeover would overwrite, `confirming` writes it for the changes that wait, `reverting` returns to a former copy, and `ending` writes the last copy |
 //! | `borrowing` | gets the permit from the node that has renewed the record |
 //! | `peers`, `sharing` | decide which nodes to dial and admit, and keep out those with another record |
 //! | `losses` | accepts the loss of single partitions |
@@ -68,7 +68,7 @@ use tumen_core::cluster::membership::bootstrap::BootstrapAction;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
-pub(crate) use self::keeping::store_last_copy;
+pub(crate) use self::keeping::{reverting, store_last_copy};
 pub(crate) use self::peers::{admits, ignores};
 pub(crate) use self::sharing::{accepts_snapshot, handle_peer_up, may_ask_for_lease};
 pub(crate) use self::takeover::{claim_for_operator, order_bootstrap, release};
@@ -202,6 +202,7 @@ async fn swap(
     let stamp = parts.clock.now();
     let is_written =
         store.swap(record).await.inspect_err(|_| arbitration.state.lock().watch.handle_failure())?;
+    arbitration.state.lock().claim_failure = None;
     if is_written {
         arbitration.state.lock().watch.handle_written(parts.clock.now(), stamp, record.clone());
         parts

@@ -43,6 +43,8 @@ pub(crate) struct State {
     pub(crate) watch: Watch,
     /// Why the last round failed.
     pub(crate) failure: Option<Failure>,
+    /// Why the last claim failed. Reads succeed meanwhile, so the rounds don't notice it.
+    pub(crate) claim_failure: Option<Failure>,
     pub(crate) obstacle: Option<Obstacle>,
     pub(crate) went_back_at: Option<MonotonicTime>,
     /// The last time at which there may have been an *outsider*: a node without the arbiter.
@@ -81,6 +83,7 @@ impl Arbitration {
         let state = State {
             watch: Watch::new(config),
             failure: None,
+            claim_failure: None,
             obstacle: None,
             went_back_at: None,
             outsiders_at: settings.clock.now(),
@@ -116,6 +119,9 @@ impl Arbitration {
 
         let was_back = state.watch.has_gone_back();
         state.is_ordered_to_bootstrap &= state.watch.known() == record.as_ref();
+        if state.watch.stored() != record.as_ref() {
+            state.claim_failure = None;
+        }
         state.watch.handle_read(now, record);
         tumen_core::check!(state.watch);
         if state.watch.has_gone_back() && !was_back {

@@ -33,6 +33,7 @@ use crate::cluster::config_store::ConfigStore;
 use crate::cluster::consensus::CommitError;
 use crate::cluster::pubsub::{Hub, Subscription, TopicEvent};
 use crate::codec;
+use crate::names::failure::COPY_FULL;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::membership::cluster_identity::ClusterIdentity;
 use crate::node::membership::cluster_view::ClusterView;
@@ -100,6 +101,13 @@ pub enum ConfigFailure {
     /// The write was applied, and the change has not reached this node yet.
     #[error("the write is committed as version {0}, but did not reach this node before the deadline")]
     NotVisible(ConfigVersion),
+    /// The write was applied in memory, but the arbiter's copy doesn't have it yet, for this reason. It is lost if all nodes
+    /// crash before the copy is written.
+    #[error("the write is not in the arbiter's copy, so it is lost if all nodes crash: {0}; repeat it")]
+    NotDurable(String),
+    /// The arbiter's copy has no room for the value. Nothing changed.
+    #[error("{COPY_FULL}")]
+    CopyFull,
 }
 
 /// A progress report about a configuration write, published on the topic `control`. The report does not

@@ -1,5 +1,6 @@
 //! What readiness, metrics, the doctor and the caller of a stop learn about the arbiter and its copy.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::time::UnixMillis;
 
 use super::Runtime;
+use crate::node::arbiter::arbitration::reverting::{self, NotReverted};
 use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::outage::{PAUSED, is_paused};
 
@@ -95,6 +97,14 @@ impl Runtime {
         Box::pin(async move {
             Some(self.copy_client()?.store.delete_former(place).await.map_err(|err| err.to_string()))
         })
+    }
+
+    /// Returns the cluster to the copy of a previous cluster. All nodes pause for two to three windows of the arbiter.
+    ///
+    /// # Errors
+    /// The place has no such copy, the cluster can't be taken over, or the store has failed.
+    pub fn restore_former_copy(&self, place: usize) -> BoxFuture<'_, Result<(), NotReverted>> {
+        Box::pin(reverting::revert(Arc::clone(&self.parts), place))
     }
 
     /// Returns why the stop of this node has not stored the last copy, on which its cluster depends.

@@ -46,8 +46,7 @@ impl Runtime {
         within: Duration,
     ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
         let expected = previous.map_or(ExpectedVersion::Nothing, ExpectedVersion::Version);
-        let write =
-            self.parts.configuration.write(Restore::key(), expected, next.map(Restore::value), within);
+        let write = self.write_durably(Restore::key(), expected, next.map(Restore::value), within);
         Box::pin(async move { Ok(write.await?.version) })
     }
 
@@ -61,7 +60,7 @@ impl Runtime {
         value: Option<Json>,
         within: Duration,
     ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
-        let write = self.parts.configuration.write(note.key(), ExpectedVersion::Anything, value, within);
+        let write = self.write_durably(note.key(), ExpectedVersion::Anything, value, within);
         Box::pin(async move { Ok(write.await?.version) })
     }
 }

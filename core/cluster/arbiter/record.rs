@@ -84,8 +84,9 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Majority => {
-                "a survivor took over: all children restarted, and the last changes to names, children, saved \
-                 state, schedules, metadata, configuration and replicated data may have been lost"
+                "a survivor took over: all children restarted, and the last changes to names and replicated data may have \
+                 been lost; with disks, or outside the mode strong, so may those to children, saved state, schedules, \
+                 metadata and configuration"
             }
             Self::Cluster => {
                 "a new node took over with an empty cluster: declared singletons restarted, and names, other children, saved \
@@ -96,9 +97,9 @@ impl fmt::Display for Loss {
                  their last changes may have been lost, including changes to saved state and schedules"
             }
             Self::LastChanges => {
-                "a new node took over with the arbiter's copy: children, saved state, schedules, metadata and \
-                 configuration may be missing the changes of the last few seconds, or more if the store was \
-                 restored, and any replicated data is gone"
+                "a new node took over with the arbiter's copy, and any replicated data is gone; children, saved state, \
+                 schedules, metadata and configuration are complete in the mode strong, unless the store was restored, \
+                 and may otherwise be missing the changes of the last few seconds"
             }
             Self::CopyBehind => {
                 "a new node took over with an old copy: children, saved state, schedules, metadata and \

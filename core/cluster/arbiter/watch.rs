@@ -176,8 +176,10 @@ pub struct Watch {
     /// The result of the last read, unless the record has reverted to an earlier one. Then this is the record from
     /// before.
     known: Option<Record>,
-    /// All requests since then have succeeded, and have found `stored`.
+    /// The start of the wait for a takeover. All reads since then have found `stored`. Failed requests move it forward.
     unchanged_since: Option<MonotonicTime>,
+    /// True if the last request has failed.
+    has_failed: bool,
     /// The time at which the last successful request returned.
     answered_at: Option<MonotonicTime>,
     /// `known` was written no earlier than this.
@@ -200,6 +202,7 @@ impl Watch {
             stored: None,
             known: None,
             unchanged_since: None,
+            has_failed: false,
             answered_at: None,
             written_after: MonotonicTime::ZERO,
             proof: Proof::default(),
@@ -215,6 +218,9 @@ impl Watch {
         let previous_answer = self.answered_at.replace(now);
         let window = self.window().max(self.config.window);
         if record == self.stored {
+            if std::mem::take(&mut self.has_failed) {
+                self.skip_outage(now, now.since(previous_answer.unwrap_or(now)));
+            }
             let since = *self.unchanged_since.get_or_insert(now);
             self.proof.handle_unchanged(since, window);
             return;
@@ -224,6 +230,14 @@ impl Watch {
         if previous_answer.is_some() && !self.has_gone_back() {
             self.proof.handle_changed(now, window);
         }
+    }
+
+    /// The time without a response doesn't count for the wait. The holder may have been unable to renew for the same
+    /// reason, so at least as much of the wait remains as the outage has lasted.
+    fn skip_outage(&mut self, now: MonotonicTime, outage: Duration) {
+        let Some(since) = self.unchanged_since else { return };
+        let waited = now.since(since).saturating_sub(outage).min(self.window().saturating_sub(outage));
+        self.unchanged_since = Some(since + now.since(since).saturating_sub(waited));
     }
 
     fn handle_change(&mut self, now: MonotonicTime, written_after: MonotonicTime, record: Option<Record>) {
@@ -240,6 +254,7 @@ impl Watch {
         }
         self.stored = record;
         self.is_own_change = false;
+        self.has_failed = false;
         self.unchanged_since = Some(now);
     }
 
@@ -268,9 +283,9 @@ impl Watch {
         self.proof.handle_lent(end);
     }
 
-    /// A read or a swap has failed. The holder may be unable to renew for the same reason, so the wait begins again.
+    /// A read or a swap has failed. The wait for a takeover pauses until the store responds again.
     pub const fn handle_failure(&mut self) {
-        self.unchanged_since = None;
+        self.has_failed = true;
     }
 
     /// This node has accepted the loss of partitions.
@@ -313,8 +328,7 @@ impl Watch {
     /// expired. Such a write would show that the other nodes are serving without this one.
     pub fn sees_no_other_server(&self, now: MonotonicTime, lease_end: MonotonicTime) -> bool {
         let window = self.window().max(self.config.window);
-        let can_read =
-            self.unchanged_since.is_some() && self.answered_at.is_some_and(|at| now.since(at) <= window);
+        let can_read = !self.has_failed && self.answered_at.is_some_and(|at| now.since(at) <= window);
         can_read && (self.is_own_change || self.written_after <= lease_end)
     }
 
@@ -435,6 +449,18 @@ impl Watch {
     pub fn early_renewal(&self, local: &LocalFacts) -> Option<Record> {
         let lineage = local.role.lineage().filter(|lineage| self.is_held_by(*lineage))?;
         matches!(self.decide(local), Action::Serve | Action::Renew(_)).then(|| self.renewal(local, lineage))
+    }
+
+    /// Returns a record that passes the cluster to a successor without nodes. All nodes then stop serving, and the one that
+    /// takes over adopts the successor's copy. The longer window leaves time to write that copy after all permits have ended.
+    pub fn abdication(&self, local: &LocalFacts) -> Option<Record> {
+        let renewal = self.early_renewal(local)?;
+        Some(Record {
+            holder: Lineage { cluster: ClusterId(local.random), generation: Generation::ZERO },
+            ancestors: self.known.as_ref()?.history(),
+            window: renewal.window * 2,
+            ..renewal
+        })
     }
 
     /// Returns the record that the last node writes when it shuts down, so that the next cluster need not wait.
@@ -580,7 +606,7 @@ impl Watch {
 
     fn is_expired(&self, now: MonotonicTime, rank: u32) -> bool {
         let wait = self.config.lease.with_drift(self.window()) + self.window() * rank / 10;
-        self.unchanged_since.is_some_and(|since| now.since(since) >= wait)
+        !self.has_failed && self.unchanged_since.is_some_and(|since| now.since(since) >= wait)
     }
 
     /// A missing record may have been deleted under its holder, so it expires like any other.

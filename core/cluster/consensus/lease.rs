@@ -249,7 +249,7 @@ impl Config {
     }
 
     /// Converts `length` on the slowest clock to the time that the fastest clock counts.
-    pub(crate) fn with_drift(&self, length: Duration) -> Duration {
+    pub fn with_drift(&self, length: Duration) -> Duration {
         let nanos = length.as_nanos();
         let drift = (nanos * u128::from(self.drift_ppm)).div_ceil(1_000_000);
         length + Duration::from_nanos(u64::try_from(drift).unwrap_or(u64::MAX))

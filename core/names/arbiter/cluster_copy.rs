@@ -13,11 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::kept::Contents;
 use crate::cluster::arbiter::{CopyStatus, Loss, Record};
-use crate::cluster::configuration::{Configuration, ConfigurationEntry, Inherited, Key};
+use crate::cluster::configuration::{Configuration, ConfigurationEntry, FLOOR_KEY, Inherited, Json, Key};
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ConfigVersion, LogPosition, PartitionId};
 use crate::names::directories;
 use crate::reserved::ConfigKey;
+use crate::time::UnixMillis;
 
 /// The content of the copy. This is stored data: it never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,15 @@ struct DirectoryCopy {
     contents: Arc<Contents>,
 }
 
+/// A change of one generation that a copy may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CopyPoint {
+    /// A directory up to this position.
+    Directory(PartitionId, LogPosition),
+    /// The configuration up to this version.
+    Configuration(ConfigVersion),
+}
+
 impl ClusterCopy {
     /// Creates a copy that has nothing of its generation yet.
     pub fn new(holder: Lineage) -> Self {
@@ -60,6 +70,14 @@ impl ClusterCopy {
     /// Returns the position of a directory's contents.
     pub fn position(&self, directory: PartitionId) -> LogPosition {
         self.directories.get(directory.index as usize).map_or(LogPosition::ZERO, |it| it.position)
+    }
+
+    /// Returns whether the copy has a change of its holder.
+    pub fn has(&self, point: CopyPoint) -> bool {
+        match point {
+            CopyPoint::Directory(directory, position) => self.position(directory) >= position,
+            CopyPoint::Configuration(version) => self.config_version >= Some(version),
+        }
     }
 
     /// Number of children.
@@ -193,4 +211,15 @@ impl ClusterCopy {
             Some(Loss::LastChanges)
         }
     }
+}
+
+/// Returns the configuration with a [floor](FLOOR_KEY) above all numbers from before `time`. A directory that is restored
+/// from the copy counts from its own last number, and users compare the numbers of metadata.
+pub fn with_number_floor(mut configuration: Configuration, time: UnixMillis) -> Configuration {
+    let version = configuration.version().next().max(ConfigVersion(time.0.saturating_mul(1000)));
+    let key = Key::new(FLOOR_KEY).expect("a short key");
+    let value = Json::new(&version.0.to_string()).expect("a number is JSON");
+    configuration
+        .inherit(&Inherited { version, entries: vec![(key, ConfigurationEntry { version, value })] });
+    configuration
 }

@@ -9,7 +9,7 @@
 //! The mark of an unfinished restore is metadata, so the next primary continues the restore. The parts add no kind of
 //! log entry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -67,6 +67,36 @@ pub struct Part {
     contents: Contents,
 }
 
+/// Children and metadata that an outdated directory has, and the copy doesn't. They are removed before the first [`Part`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Surplus {
+    /// Key of the directory's mark.
+    pub key: Name,
+    /// The generation that the copy is meant for.
+    pub lineage: Lineage,
+    children: Vec<Name>,
+    meta: Vec<Name>,
+}
+
+impl Surplus {
+    /// Returns whether there is nothing to remove.
+    pub const fn is_empty(&self) -> bool {
+        self.children.is_empty() && self.meta.is_empty()
+    }
+
+    /// Returns the changes that remove it.
+    pub fn changes(&self, directory: &Directory) -> Vec<Change> {
+        let children = self.children.iter().filter_map(|name| {
+            let claim_number = directory.get(name)?.number;
+            Some(Change::Released { name: name.clone(), claim_number, reason: Reason::Dropped })
+        });
+        let meta = self.meta.iter().filter_map(|key| {
+            Some(Change::MetaRemoved { key: key.clone(), number: directory.meta(key)?.number })
+        });
+        children.chain(meta).collect()
+    }
+}
+
 impl Contents {
     /// Keeps what the loss of all nodes would leave of a directory.
     pub fn of(claims: &BTreeMap<Name, Claim>, mut meta: BTreeMap<Name, Meta>) -> Self {
@@ -99,6 +129,33 @@ impl Contents {
     /// Number of children.
     pub const fn child_count(&self) -> usize {
         self.children.len()
+    }
+
+    /// Returns the next of these children and keys that the contents don't have. A child with another specification counts too.
+    pub fn surplus<'a>(
+        &self,
+        directory: PartitionId,
+        lineage: Lineage,
+        children: impl Iterator<Item = (&'a Name, &'a Arc<Specification>)>,
+        keys: impl Iterator<Item = &'a Name>,
+    ) -> Surplus {
+        let specs: BTreeMap<_, _> = self.children.iter().map(|child| (&child.name, &child.spec)).collect();
+        let saves = self
+            .children
+            .iter()
+            .filter(|child| !child.saved.is_empty())
+            .map(|child| saved::key_of(&child.name));
+        let kept: BTreeSet<Name> = self.meta.iter().map(|(key, _)| key.clone()).chain(saves).collect();
+
+        let children =
+            children.filter(|(name, spec)| specs.get(name) != Some(spec)).map(|(name, _)| name.clone());
+        let keys = keys.filter(|key| MetaKey::carriers_of(key.as_bytes()).copy && !kept.contains(*key));
+        Surplus {
+            key: tree::key_in(directory, MARK_PREFIX.to_owned()),
+            lineage,
+            children: children.take(PART_ITEMS_MAX).collect(),
+            meta: keys.take(PART_ITEMS_MAX).cloned().collect(),
+        }
     }
 
     /// Splits the contents into at least one part. All nodes get the same parts.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeBoot;
-use crate::names::arbiter::kept::Part;
+use crate::names::arbiter::kept::{Part, Surplus};
 use crate::names::children::declaration::Heir;
 use crate::names::children::jobs::JobOrder;
 use crate::names::children::saved::Saved;
@@ -17,6 +17,7 @@ use crate::names::name::Name;
 use crate::names::registry::claim::{ActorAddress, FencingToken, Reason};
 use crate::names::registry::directory::Refused;
 use crate::names::registry::era::Era;
+use crate::supervision::Restart;
 use crate::time::UnixMillis;
 
 /// A claim from another side of the cluster: an actor that holds a name there, or a running child.
@@ -194,6 +195,19 @@ pub enum Request {
         /// The change.
         order: JobOrder,
     },
+    /// Removes what the arbiter's copy doesn't have. Only the primary's own node sends it.
+    Discard(Box<Surplus>),
+}
+
+/// How a request concerns the arbiter's copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyEffect {
+    /// Its caller doesn't rely on the copy.
+    None,
+    /// It changes the copy.
+    Changes,
+    /// It can only make the copy smaller.
+    Deletes,
 }
 
 impl Request {
@@ -206,12 +220,49 @@ impl Request {
         }
     }
 
+    /// Returns how the request concerns the arbiter's copy.
+    pub fn copy_effect(&self) -> CopyEffect {
+        match self {
+            Self::InTree { request, .. } => request.copy_effect(),
+            Self::Start { spec, .. } if spec.restart == Restart::Temporary => CopyEffect::None,
+            Self::Terminate { .. }
+            | Self::RemoveMeta { .. }
+            | Self::Tree(_)
+            | Self::Job { order: JobOrder::Remove, .. }
+            | Self::Shards { order: shards::SetCommand::Purge | shards::SetCommand::Remove, .. } => {
+                CopyEffect::Deletes
+            }
+            Self::Start { .. }
+            | Self::KeepRunning { .. }
+            | Self::PutMeta { .. }
+            | Self::PutSchedules { .. }
+            | Self::Save { .. }
+            | Self::Declare { .. }
+            | Self::Retire { .. }
+            | Self::Inherit(_)
+            | Self::Shards { .. }
+            | Self::Job { .. } => CopyEffect::Changes,
+            // These concern running instances, or are steps of a restore, for which the copy waits itself.
+            Self::Claim { .. }
+            | Self::Release { .. }
+            | Self::Update { .. }
+            | Self::Move { .. }
+            | Self::Respecify { .. }
+            | Self::TransferClaim(_)
+            | Self::TransferMeta { .. }
+            | Self::Reopen { .. }
+            | Self::Restore(_)
+            | Self::Discard(_) => CopyEffect::None,
+        }
+    }
+
     /// The name or key of the request, which determines the directory.
     pub const fn name(&self) -> &Name {
         match self {
             Self::InTree { record, .. } => &record.name,
             Self::Inherit(heir) => &heir.name,
             Self::Restore(part) => &part.key,
+            Self::Discard(surplus) => &surplus.key,
             Self::Claim { name, .. }
             | Self::Save { saved: Saved { name, .. }, .. }
             | Self::Respecify { name, .. }

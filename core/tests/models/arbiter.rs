@@ -18,6 +18,8 @@ use tumen_core::{MonotonicTime, UnixMillis, check};
 const WINDOW: Duration = Duration::from_millis(2200);
 /// Length of a tick on each node's clock.
 const TICK_MS: [u64; 2] = [1000, 1100];
+/// Length of the outage. It is longer than the window.
+const OUTAGE_TICKS: u64 = 3;
 const FIRST: Lineage = Lineage { cluster: ClusterId(1), generation: Generation::ZERO };
 
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
@@ -64,7 +66,7 @@ enum Step {
     Continue(usize),
     /// The node's swap fails with an error, whether it has arrived or not.
     PermanentFailure(usize),
-    /// The scenario's outage is over now, or the record is deleted.
+    /// The scenario's outage passes, or the record is deleted.
     Fault,
 }
 
@@ -181,8 +183,12 @@ impl World {
         match self.scenario {
             _ if self.fault_at.is_some() => return,
             Scenario::Deletion => self.record = None,
-            Scenario::Outage if self.is(Mutant::CountsThroughOutage) => {}
-            Scenario::Outage => self.nodes.iter_mut().for_each(|node| node.watch.handle_failure()),
+            Scenario::Outage => {
+                self.ticks += OUTAGE_TICKS;
+                if !self.is(Mutant::CountsThroughOutage) {
+                    self.nodes.iter_mut().for_each(|node| node.watch.handle_failure());
+                }
+            }
             _ => return,
         }
         self.fault_at = Some(self.ticks);
@@ -340,6 +346,27 @@ fn one_generation_serves_at_a_time_and_fences_rise() {
         let has_takeover = explore(scenario, None).unwrap_or_else(|found| panic!("{scenario:?}: {found:?}"));
         assert_eq!(has_takeover, scenario != Data, "{scenario:?}");
     }
+}
+
+/// For each place of one failed request among the survivor's reads, it takes over at most two reads later than without.
+#[test]
+fn a_failed_request_only_pauses_the_wait() {
+    let ticks_until_takeover = |failing_at: Option<u64>| {
+        let mut world = World::new(Scenario::Survivor, None);
+        while world.nodes[1].swap.is_none() {
+            if failing_at == Some(world.ticks) {
+                world.nodes[1].watch.handle_failure();
+            }
+            world.take(Step::Continue(1)).unwrap();
+            world.take(Step::Tick).unwrap();
+        }
+        world.ticks
+    };
+    let undisturbed = ticks_until_takeover(None);
+    for failing_at in 1..undisturbed {
+        assert!(ticks_until_takeover(Some(failing_at)) <= undisturbed + 2, "{failing_at}");
+    }
+    assert_eq!(ticks_until_takeover(Some(2)), undisturbed + 1);
 }
 
 #[test]

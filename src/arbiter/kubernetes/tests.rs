@@ -75,6 +75,15 @@ async fn calls_during_a_long_retry_after_name_it_and_send_nothing() {
 }
 
 #[tokio::test]
+async fn a_retry_after_ends_before_the_permit_does() {
+    let window = Duration::from_secs(1);
+    let mock = Mock::start(&[(429, "18446744073709551615")], window).await;
+    drop(mock.lease.read().await);
+    tokio::time::sleep(window * 3 / 10).await;
+    assert_eq!(mock.lease.read().await.unwrap().unwrap().text, "old");
+}
+
+#[tokio::test]
 async fn a_retry_after_for_a_part_delays_no_renewal() {
     let mock = Mock::start(&[(429, "60")], Duration::from_secs(100)).await;
     let part = Lease::part(&mock.lease.client.separate(), 1);
@@ -108,7 +117,7 @@ fn retry_after_has_seconds_or_a_date() {
     let now = httpdate::parse_http_date("Thu, 01 Jan 2026 00:00:00 GMT").unwrap();
     for (text, seconds) in [
         ("7", Some(7)),
-        ("18446744073709551615", Some(60)),
+        ("18446744073709551615", Some(u64::MAX)),
         ("Thu, 01 Jan 2026 00:00:09 GMT", Some(9)),
         ("Wed, 31 Dec 2025 00:00:00 GMT", None),
         ("-1", None),

@@ -4,6 +4,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
+use tumen_actors::node::NotReverted;
 use tumen_core::UnixMillis;
 
 use crate::http::app::AppState;
@@ -42,8 +43,7 @@ pub(crate) async fn delete_former_copy(
     State(app): State<AppState>,
     uri: Uri,
 ) -> Result<StatusCode, ErrorResponse> {
-    let place =
-        segment(&uri, 3)?.parse().map_err(|_| ErrorResponse::bad_request("the place must be a number"))?;
+    let place = place_in(&uri)?;
     match app.node.runtime().delete_former_copy(place).await.ok_or_else(no_copy)? {
         Ok(true) => Ok(StatusCode::NO_CONTENT),
         Ok(false) => Err(ErrorResponse::not_found(format!(
@@ -51,6 +51,27 @@ pub(crate) async fn delete_former_copy(
         ))),
         Err(err) => Err(arbiter_failed("the former copy may not be deleted", &err).after_partial_change()),
     }
+}
+
+pub(crate) async fn restore_former_copy(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
+    let Err(err) = app.node.runtime().restore_former_copy(place_in(&uri)?).await else {
+        return Ok(Json(shapes::GivenUp { changed: true }));
+    };
+    Err(match err {
+        NotReverted::NotFound => ErrorResponse::not_found(err.to_string()),
+        NotReverted::Rejected(_) => ErrorResponse::new(StatusCode::CONFLICT, "not_restored", err.to_string()),
+        NotReverted::Failed(_) => {
+            ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "arbiter_failing", err.to_string())
+                .after_partial_change()
+        }
+    })
+}
+
+fn place_in(uri: &Uri) -> Result<usize, ErrorResponse> {
+    segment(uri, 3)?.parse().map_err(|_| ErrorResponse::bad_request("the place must be a number"))
 }
 
 fn no_copy() -> ErrorResponse {

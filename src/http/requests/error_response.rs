@@ -267,6 +267,12 @@ fn status_of(error: &Error) -> StatusCode {
         Error::ClusterConfig(ConfigFailure::Refused(NotWritten::Full)) | Error::NodeFull(_) => {
             StatusCode::INSUFFICIENT_STORAGE
         }
+        Error::Name(NameFailure::CopyFull) | Error::ClusterConfig(ConfigFailure::CopyFull) => {
+            StatusCode::INSUFFICIENT_STORAGE
+        }
+        Error::Name(NameFailure::NotDurable(_)) | Error::ClusterConfig(ConfigFailure::NotDurable(_)) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
         Error::ClusterConfig(ConfigFailure::Refused(_)) => StatusCode::PRECONDITION_FAILED,
         Error::ClusterConfig(ConfigFailure::NotVisible(_)) => StatusCode::GATEWAY_TIMEOUT,
         Error::Topic(_)

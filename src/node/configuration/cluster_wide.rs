@@ -85,6 +85,7 @@ pub(crate) fn decode_entry<T: DeserializeOwned>(entry: &ConfigurationEntry) -> R
 }
 
 /// The part of a node that writes and watches the cluster-wide configuration.
+#[derive(Clone)]
 pub(crate) struct ConfigClient {
     runtime: Runtime,
     call_deadline: Duration,

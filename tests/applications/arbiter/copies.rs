@@ -273,7 +273,7 @@ async fn a_crash_after_any_write_leaves_the_former_copy_or_the_next() {
     let mut states = vec![fill(&cluster, 20).await];
     arbiter.take_writes();
 
-    // The second and third part are written, and then the first again.
+    // Each change writes a part into a free place, between two writes of the head.
     let mut writes = Vec::new();
     for len in [1000, 1000, 15_000] {
         let mut next = states.last().unwrap().clone();
@@ -283,7 +283,7 @@ async fn a_crash_after_any_write_leaves_the_former_copy_or_the_next() {
         sleep(2 * SECOND).await;
         writes.extend(arbiter.take_writes());
     }
-    assert_eq!(writes.iter().map(|write| write.place).collect::<Vec<_>>(), [0, 2, 0, 0, 3, 0, 0, 4, 0]);
+    assert_eq!(writes.iter().map(|write| write.place).collect::<Vec<_>>(), [0, 3, 0, 0, 2, 0, 0, 3, 0]);
 
     for (count, write) in (1..).zip(writes) {
         cluster.kill_all().await;

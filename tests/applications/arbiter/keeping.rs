@@ -43,7 +43,7 @@ impl Tally {
 
 /// An arbiter of the user's own. The copy is the record of a second store, which can fail alone.
 #[derive(Clone, Default)]
-struct Own {
+pub(super) struct Own {
     record: TestArbiter,
     copy: TestArbiter,
     /// `None`: it keeps no copy, as an older release does.
@@ -65,7 +65,7 @@ impl Arbiter for Own {
 }
 
 impl Own {
-    fn keeping(len_max: usize) -> Self {
+    pub(super) fn keeping(len_max: usize) -> Self {
         Self { len_max: Some(len_max), ..Self::default() }
     }
 
@@ -78,7 +78,7 @@ impl Own {
         move |node| with_tallies(node).own_arbiter(own.clone())
     }
 
-    async fn start(&self) -> TestCluster {
+    pub(super) async fn start(&self) -> TestCluster {
         let cluster = TestCluster::new(1).seed(1).fleet().start(self.application()).await;
         runs_within(&cluster, 2 * SECOND).await;
         cluster
@@ -307,9 +307,12 @@ async fn a_copy_does_not_come_back_after_pods_that_keep_none() {
 }
 
 #[tokio::test]
-async fn health_reports_a_copy_that_is_large_outgrown_or_not_stored() {
+async fn in_sync_health_reports_a_copy_that_is_large_outgrown_or_not_stored() {
     let own = Own::keeping(8000);
-    let cluster = own.start().await;
+    let application = own.application();
+    let cluster =
+        TestCluster::new(1).seed(1).fleet().start(move |node| application(node).set("mode", "sync")).await;
+    runs_within(&cluster, 2 * SECOND).await;
     let node = cluster.node(0);
     let reported = async |code: &str, text: &str| {
         let is_reported = || reason(&cluster, 0, code).is_some_and(|it| it.contains(text));

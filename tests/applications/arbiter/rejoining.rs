@@ -106,6 +106,8 @@ async fn a_rejoining_pod_continues_alone_if_the_survivor_stops() {
         let node = cluster.node(replaced);
         assert_eq!(node.not_ready(), None, "after {delay_ms} ms");
         assert_eq!(node.cluster_config().get("limit").unwrap(), Some(8), "after {delay_ms} ms");
+        // Its singleton would otherwise report to the next round.
+        cluster.kill_all().await;
     }
 }
 

@@ -39,14 +39,18 @@ async fn former_copies(cluster: &TestCluster, pod: usize) -> Vec<usize> {
     (1..=4).filter(|place| text.contains(&format!(r#""place":{place}"#))).collect()
 }
 
-/// Reverts to the former copy in place 4, as the manual describes.
+/// Returns to the former copy in place 4. The present copy takes place 3.
 async fn revert(cluster: &TestCluster) {
-    for pod in cluster.numbers() {
-        cluster.stop(pod).await;
-    }
-    let texts = cluster.arbiter().copy().unwrap();
-    cluster.arbiter().set_copy(texts.lines().nth(4).map(str::to_owned));
-    start_again(cluster).await;
+    let pod = cluster.number_of(cluster.ready_nodes()[0].name());
+    let fence = trace("job").fence;
+    let request = |place| format!("POST /cluster/arbiter/former-copies/{place}/restore");
+    assert_eq!(http(cluster, pod, &request(2), &[], "").await.0, 404);
+    let (status, text) = http(cluster, pod, &request(4), &[], "").await;
+    assert_eq!(status, 200, "{text}");
+
+    replaced_within(cluster, fence, 3 * WINDOW).await;
+    cluster.settle().await;
+    assert_eq!(former_copies(cluster, pod).await, [3, 4]);
 }
 
 async fn a_stale_voter_adopts_the_copy_of_its_successors(pods: usize, successors: u64) {
@@ -266,12 +270,13 @@ async fn pods_await_a_restore_only_if_they_begin_empty() {
     let id = &serde_json::from_str::<Value>(&begun).unwrap()["id"];
     let (status, text) = http(&cluster, pod, &format!("DELETE /restore?restore={id}"), &[], "").await;
     assert!(status < 300, "{text}");
-    assert_eq!(draw(&cluster, "job").await, 1);
 
-    cluster.stop(pod).await;
-    let pod = start_again(&cluster).await;
+    cluster.kill(pod).await;
+    let pod = cluster.add_node().await;
+    replaced_within(&cluster, 0, 3 * WINDOW).await;
+    cluster.settle().await;
     assert_eq!(reason(&cluster, pod, "restore_unfinished"), None);
-    assert_eq!(draw(&cluster, "job").await, 2);
+    assert_eq!(draw(&cluster, "job").await, 1);
 }
 
 #[tokio::test]

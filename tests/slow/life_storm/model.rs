@@ -2,10 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
-use tokio::time::Instant;
 use tumen::EffectId;
 
 use super::application::PERIOD;
@@ -49,8 +47,6 @@ pub(super) struct Events {
     /// Work that was done again as if for the first time, which only a loss of data explains.
     pub(super) repeats: Vec<String>,
     pub(super) jumps: Vec<Jump>,
-    /// The periods whose acknowledged saves may be lost. Empty: the step doesn't know the times of its faults.
-    pub(super) periods_at_risk: Vec<RangeInclusive<Instant>>,
     /// The children whose schedules began again.
     pub(super) new_schedules: Vec<String>,
     pub(super) absences: Absences,
@@ -69,16 +65,16 @@ pub(super) struct Jump {
     pub(super) id: String,
     pub(super) stored: Stamp,
     pub(super) found: Stamp,
-    /// When each of the lost values was acknowledged.
-    pub(super) lost_at: Vec<Instant>,
+    /// The last value whose write was acknowledged.
+    pub(super) acknowledged: Stamp,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Actor {
     /// The last value that was acknowledged or found.
     stored: Stamp,
-    /// When each value was acknowledged.
-    acknowledged: BTreeMap<Stamp, Instant>,
+    /// The last value that was acknowledged, and not lost since.
+    acknowledged: Stamp,
     /// Later values, whose writes may have succeeded.
     offered: BTreeSet<Stamp>,
     /// When it has set its schedule as a new child.
@@ -103,7 +99,7 @@ impl Model {
     pub(super) fn handle_stored(&mut self, id: &str, stamp: Stamp) {
         let actor = self.actor(id);
         actor.stored = actor.stored.max(stamp);
-        actor.acknowledged.insert(stamp, Instant::now());
+        actor.acknowledged = actor.acknowledged.max(stamp);
         actor.offered.retain(|offered| *offered > stamp);
     }
 
@@ -113,9 +109,10 @@ impl Model {
         let stored = std::mem::replace(&mut actor.stored, found);
         let is_expected = found == stored || actor.offered.contains(&found);
         actor.offered.retain(|offered| *offered > found);
-        let lost_at = actor.acknowledged.split_off(&(found + 1)).into_values().collect();
+        let acknowledged = actor.acknowledged;
+        actor.acknowledged = acknowledged.min(found);
         if !is_expected {
-            self.events.jumps.push(Jump { id: id.to_owned(), stored, found, lost_at });
+            self.events.jumps.push(Jump { id: id.to_owned(), stored, found, acknowledged });
         }
     }
 

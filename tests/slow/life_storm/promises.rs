@@ -13,6 +13,8 @@ pub(super) type Verdict = Result<(), String>;
 pub(super) struct Outcome {
     pub(super) platform: Platform,
     pub(super) terms: Terms,
+    /// True if the arbiter's database has returned to a dump.
+    pub(super) is_store_restored: bool,
     pub(super) events: Events,
     pub(super) saved_before: Values,
     /// The last loss in the arbiter's record before the step.
@@ -86,15 +88,12 @@ impl Outcome {
             Loss::Nothing => false,
             Loss::Draft => jump.id == DRAFT && jump.found == 0,
             Loss::Memory => is_in_memory,
-            Loss::LastChanges => {
-                is_in_memory || ((before..jump.stored).contains(&jump.found) && self.was_at_risk(jump))
+            // The arbiter's copy has every acknowledged save. One that failed may be seen, and then be lost.
+            Loss::LastChanges if self.platform == Platform::Pods && !self.is_store_restored => {
+                is_in_memory || (jump.acknowledged.max(before)..jump.stored).contains(&jump.found)
             }
+            Loss::LastChanges => is_in_memory || (before..jump.stored).contains(&jump.found),
         }
-    }
-
-    fn was_at_risk(&self, jump: &Jump) -> bool {
-        let periods = &self.events.periods_at_risk;
-        periods.is_empty() || jump.lost_at.iter().all(|at| periods.iter().any(|period| period.contains(at)))
     }
 
     fn schedules_stay(&self) -> Verdict {

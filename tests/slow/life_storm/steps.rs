@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
+use tumen::Node;
 use tumen::testing::Operation;
 
 use super::application::{Part, RESTARTS_MAX, Release, Role, SET, SHARDS_MAX, WINDOW};
@@ -26,6 +27,8 @@ pub(super) enum Fault {
     Heal,
     StopArbiter,
     LoseAnswers,
+    /// Single requests to the arbiter fail, or are slow.
+    DisturbArbiter,
     HealArbiter,
 }
 
@@ -39,13 +42,10 @@ impl Life {
             Step::Resize(count) => self.resize(count).await,
             Step::OptionalMoves => self.make_optional_moves().await,
             Step::Purge => self.purge().await,
-            Step::ToggleJob if self.orders().has_job => self.terminate_job().await,
+            Step::ToggleJob if self.orders().has_job => self.terminate_job(&self.cluster.any_node()).await,
             Step::ToggleJob => self.start_job().await,
             Step::Escalate(name) => self.escalate(name).await,
-            Step::Fault => {
-                self.wait_for_copy().await;
-                self.cluster.random_fault().await;
-            }
+            Step::Fault => self.cluster.random_fault().await,
             Step::FaultInResize(count) => self.interrupt_resize(count).await,
             Step::Turmoil => self.turmoil().await,
             Step::Recover => self.recover().await,
@@ -122,8 +122,8 @@ impl Life {
         self.orders.borrow_mut().has_job = true;
     }
 
-    async fn terminate_job(&self) {
-        self.cluster.any_node().terminate_child("job").await.unwrap();
+    pub(super) async fn terminate_job(&self, node: &Node) {
+        node.terminate_child("job").await.unwrap();
         self.orders.borrow_mut().has_job = false;
         model(|model| model.delete_tree("job"));
     }
@@ -137,7 +137,6 @@ impl Life {
     }
 
     async fn interrupt_resize(&self, count: u32) {
-        self.wait_for_copy().await;
         let numbers = self.cluster.numbers();
         let node = self.cluster.node(self.pick(&numbers));
 
@@ -156,13 +155,18 @@ impl Life {
     }
 
     async fn turmoil(&self) {
-        self.wait_for_copy().await;
         let size = self.cluster.numbers().len();
         let mut faults =
             vec![Fault::Kill, Fault::Kill, Fault::Stop, Fault::Freeze, Fault::Split, Fault::Heal];
         let mut pause_max = 2 * SECOND;
         if self.platform == Platform::Pods {
-            faults.extend([Fault::Isolate, Fault::StopArbiter, Fault::LoseAnswers, Fault::HealArbiter]);
+            faults.extend([
+                Fault::Isolate,
+                Fault::StopArbiter,
+                Fault::LoseAnswers,
+                Fault::DisturbArbiter,
+                Fault::HealArbiter,
+            ]);
             pause_max = 2 * WINDOW;
         }
 
@@ -171,8 +175,6 @@ impl Life {
             for _ in 0..self.cluster.random(victims.len()) {
                 victims.remove(self.cluster.random(victims.len()));
             }
-            // Any of these faults may keep the serving pods from the arbiter, which lets them serve for one more window.
-            self.allow_loss(WINDOW);
             self.inflict(self.pick(&faults), &victims).await;
             self.maybe_start_node().await;
             self.sleep_up_to(pause_max).await;
@@ -208,6 +210,7 @@ impl Life {
             Fault::Heal => cluster.heal(),
             Fault::StopArbiter => cluster.arbiter().stop(),
             Fault::LoseAnswers => cluster.arbiter().lose_answers(),
+            Fault::DisturbArbiter => cluster.arbiter().disturb_one_in(self.pick(&[3, 10])),
             Fault::HealArbiter => cluster.arbiter().heal(),
         }
         if self.platform == Platform::Disks {
@@ -276,7 +279,7 @@ impl Life {
         self.repair(size).await;
     }
 
-    /// Lets the arbiter's copy receive the previous steps, so that no fault may undo them.
+    /// Lets the arbiter's copy receive the changes for which no caller has waited.
     pub(super) async fn wait_for_copy(&self) {
         if self.platform == Platform::Pods {
             sleep(WINDOW / 2).await;

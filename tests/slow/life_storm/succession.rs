@@ -1,7 +1,5 @@
 //! The steps in which pods with an arbiter succeed each other.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tumen::testing::Operation;
@@ -14,18 +12,7 @@ use super::steps::Fault;
 use crate::SECOND;
 use crate::backup_client::Operator;
 
-/// The manual's bound: a small copy has each change after this time.
-const COPY_LAG: Duration = Duration::from_secs(2);
-/// Time for the replies that are in flight when a fault begins.
-const IN_FLIGHT: Duration = Duration::from_millis(50);
-
 impl Life {
-    /// Accepts the loss of the saves that the copy doesn't have yet, and of those in the time that follows.
-    pub(super) fn allow_loss(&self, from_now: Duration) {
-        let now = Instant::now();
-        model(|model| model.events.periods_at_risk.push(now - COPY_LAG..=now + from_now));
-    }
-
     pub(super) async fn succession(&self) {
         self.wait_for_copy().await;
         let mut others = self.cluster.numbers();
@@ -35,20 +22,8 @@ impl Life {
         let absent: Vec<usize> = others.drain(..self.pick(&[1, 1, 1, size.div_ceil(2), size])).collect();
         let others_die = self.pick(&[true, false]);
 
-        let voters = self.cluster.any_node().runtime().voters();
-        let absent_voters =
-            absent.iter().filter(|pod| voters.contains(self.cluster.node(**pod).name())).count();
-        // The voter of two pods continues alone only with the arbiter's consent.
-        let has_majority = size != 2 && absent_voters * 2 > voters.len();
-        if has_majority || absent.len() == size {
-            // A majority of the voters needs nobody's consent, so it serves until its permit expires.
-            self.allow_loss(WINDOW);
-        } else if others_die || size > 2 {
-            self.allow_loss(IN_FLIGHT);
-        } else {
-            // The other pod of two has every save.
-            let begun = self.begun;
-            model(|model| model.events.periods_at_risk.push(begun..=begun));
+        if self.pick(&[true, false]) {
+            self.inflict(Fault::DisturbArbiter, &[]).await;
         }
         self.inflict(self.pick(&[Fault::Freeze, Fault::Isolate, Fault::Isolate]), &absent).await;
         if others_die {
@@ -59,6 +34,11 @@ impl Life {
 
         self.repair(absent.len()).await;
         self.repair(size).await;
+        if !self.orders().has_job {
+            self.cluster.settle().await;
+            sleep(WINDOW).await;
+            assert!(self.cluster.any_node().lookup("job").is_none(), "a terminated child has returned");
+        }
     }
 
     /// Lets up to two generations of successors work. The last one may stay.
@@ -73,11 +53,17 @@ impl Life {
             }
             sleep(2 * WINDOW).await;
             self.sleep_up_to(2 * WINDOW).await;
+            let serving =
+                successors().map(|pod| self.cluster.node(pod)).find(|node| node.not_ready().is_none());
+            if let Some(node) = serving
+                && self.orders().has_job
+            {
+                self.terminate_job(&node).await;
+            }
 
             if *is_last && self.cluster.random(4) == 0 {
                 return;
             }
-            self.allow_loss(IN_FLIGHT);
             self.inflict(Fault::Kill, &successors().collect::<Vec<_>>()).await;
         }
         self.sleep_up_to(WINDOW).await;
@@ -99,7 +85,6 @@ impl Life {
         let expected = Operator::of(&self.cluster).back_up().await.subject_keys();
         self.wait_for_copy().await;
         let pods = self.cluster.numbers();
-        self.allow_loss(IN_FLIGHT);
         self.inflict(Fault::Kill, &pods).await;
         let pod = self.cluster.add_node().await;
 

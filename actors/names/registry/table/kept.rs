@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::PartitionId;
-use tumen_core::names::arbiter::kept::{Contents, MARK_PREFIX};
+use tumen_core::names::arbiter::kept::{Contents, MARK_PREFIX, Surplus};
 use tumen_core::names::registry::era::{self, Era};
 use tumen_core::names::{Directory, FencingToken, directories};
 use tumen_core::partitions::identity::LogPosition;
@@ -74,6 +75,20 @@ impl NameTable {
         if std::mem::take(&mut shard.is_outdated) {
             shard.restored_from = last;
         }
+    }
+
+    /// Returns the next children and keys of a directory that the copy doesn't have.
+    pub(crate) fn surplus(
+        &self,
+        directory: PartitionId,
+        lineage: Lineage,
+        copy: &Contents,
+    ) -> Option<Surplus> {
+        self.read(directory, |shard| {
+            let children =
+                shard.entries.iter().filter_map(|(name, entry)| Some((name, &entry.child()?.spec)));
+            copy.surplus(directory, lineage, children, shard.meta.keys())
+        })
     }
 
     /// Returns a directory for the copy. `None` during its restore, and while the nodes bring back what it has lost.

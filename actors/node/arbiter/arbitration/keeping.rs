@@ -7,12 +7,15 @@
 //! ```
 //!
 //! The node that renews the record also writes the copy. It uses a separate task and a separate store for that, so the
-//! copy never delays a renewal.
+//! copy never delays a renewal. A node also writes it while changes wait there for the copy: see `confirming`.
 
+mod confirming;
 mod ending;
 mod preserving;
 mod restoring;
+pub(crate) mod reverting;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ use tumen_core::cluster::arbiter::{ArbiterConcern, CopyProblem, CopyStatus, has_
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
-use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
+use tumen_core::names::arbiter::cluster_copy::{ClusterCopy, CopyPoint};
 use tumen_core::names::directories;
 use tumen_core::names::registry::era::Era;
 
@@ -38,7 +41,7 @@ use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::{maintenance_timer, task};
 
-/// Minimum delay between two writes of the copy.
+/// Minimum delay between two writes of changes for which nobody waits.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum delay between two writes, as long as the copy fits into the store.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
@@ -69,6 +72,12 @@ enum Outlook {
     Ends,
 }
 
+impl Outlook {
+    fn of(parts: &NodeParts) -> Self {
+        if parts.lifecycle.is_stopping() { Self::Unknown } else { Self::Continues }
+    }
+}
+
 /// Starts the tasks of a node whose arbiter keeps a copy.
 pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
     parts.lifecycle.spawn_until_stopping(write_copies(Arc::clone(parts), Arc::clone(arbitration)));
@@ -91,9 +100,24 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
     let mut pause = PAUSE_MIN;
     let mut outrun = 0;
     loop {
-        maintenance_timer::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
+        let mut paused = pin!(maintenance_timer::pause(std::mem::replace(&mut pause, PAUSE_MIN)));
+        let mut has_confirmed = false;
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut paused => break,
+                () = parts.runtime.names.peers().copy_waits.wait_for_any() => {}
+            }
+            confirming::confirm(&parts, &arbitration, copy_client, &mut local_copy).await;
+            has_confirmed = true;
+            stored = None;
+        }
+
         let Some(lineage) = renewed_lineage(&parts) else {
-            local_copy = None;
+            if !has_confirmed {
+                local_copy = None;
+                confirming::look_up_room(&parts, &arbitration, copy_client).await;
+            }
             copy_client.store.forget_seal();
 
             stored_at = parts.clock.now();
@@ -131,11 +155,8 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
         }
 
         copy_client.progress.lock().get_or_insert(ArbiterCopyProgress { len: 0, current_at: stored_at });
-        let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
-        let mut outcome = store_copy(&parts, &arbitration, copy_client, current, outlook).await;
-        if outcome.is_err() && form == Form::Parts && !copy_client.store.takes_parts() {
-            outcome = store_copy(&parts, &arbitration, copy_client, current, outlook).await;
-        }
+        let outcome = store_copy(&parts, &arbitration, copy_client, current, Outlook::of(&parts), &[]).await;
+        confirming::note_room(&parts, copy_client, &outcome);
 
         outrun = if matches!(outcome, Err(CopyFailure::Outrun)) { outrun + 1 } else { 0 };
         match &outcome {
@@ -247,30 +268,53 @@ fn pick_form(parts: &NodeParts, arbitration: &Arbitration, copy_client: &CopyCli
     Form::Parts
 }
 
-/// Brings the stored copy up to `local_copy`.
+/// Brings the stored copy up to `local_copy`. If changes are `awaited`, it is enough that the stored copy has those.
 async fn store_copy(
     parts: &NodeParts,
     arbitration: &Arbitration,
     copy_client: &CopyClient,
     local_copy: &ClusterCopy,
     outlook: Outlook,
+    awaited: &[CopyPoint],
 ) -> Result<Stored, CopyFailure> {
-    if !local_copy.is_complete() {
+    let took_parts = copy_client.store.takes_parts();
+    let attempt = || try_storing(parts, arbitration, copy_client, local_copy, outlook, awaited);
+    let outcome = attempt().await;
+    if outcome.is_err() && took_parts && !copy_client.store.takes_parts() {
+        return attempt().await;
+    }
+    outcome
+}
+
+async fn try_storing(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    copy_client: &CopyClient,
+    local_copy: &ClusterCopy,
+    outlook: Outlook,
+    awaited: &[CopyPoint],
+) -> Result<Stored, CopyFailure> {
+    // A directory that is lost must not hold up the changes of the others.
+    if awaited.is_empty() && !local_copy.is_complete() {
         return Err(CopyFailure::Incomplete);
     }
 
-    if outlook != Outlook::Continues {
+    if outlook != Outlook::Continues && awaited.is_empty() {
         seal(parts, copy_client).await;
     }
     let mut fetched = copy_client.store.read().await?;
     let (mut next, is_news, reason) = match fetched.copy.take_if(|it| it.holder == local_copy.holder) {
+        Some(stored) if !awaited.is_empty() && awaited.iter().all(|point| stored.has(*point)) => {
+            return Ok(fetched.stored);
+        }
         Some(mut stored) => {
-            let is_news = stored.merge(local_copy);
+            // Even equal contents need their later position, or a slower node could write a state from between.
+            let is_news = stored.merge(local_copy) || !awaited.is_empty();
             (stored, is_news, Overwrite::Update)
         }
         // Check the permit after the read. Then the copy that was read can't be a successor's, and any later copy makes
         // the swap fail.
-        None if serves_in(parts, local_copy.holder) => {
+        None if local_copy.is_complete() && serves_in(parts, local_copy.holder) => {
             fetched =
                 preserving::make_way(parts, arbitration, copy_client, local_copy.holder, fetched).await?;
             (local_copy.clone(), true, Overwrite::Replacement)
@@ -309,7 +353,7 @@ pub(super) fn concern(
     }
 
     let len_max = copy_client.store.len_max;
-    let advice = "delete the kept states of children with `tumen children delete-states`, let them expire with \
+    let advice = "delete metadata, delete the kept states of children with `tumen children delete-states`, let them expire with \
         `Supervision::keep_state_for`, keep less data in children, or use an arbiter with more capacity";
     Some(match copy_status.problem? {
         CopyProblem::Large => (
@@ -319,13 +363,14 @@ pub(super) fn concern(
         CopyProblem::Outgrown => (
             ArbiterConcern::CopyBehind,
             format!(
-                "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all \
-                 nodes stop; {advice}"
+                "the copy of the children exceeds the arbiter's {len_max} bytes, so saves fail, or outside the mode \
+                 strong are lost if all nodes stop; {advice}"
             ),
         ),
         CopyProblem::Failing => (
             ArbiterConcern::CopyBehind,
-            "the copy of the children is not stored, so changes are lost if all nodes stop; the leader's log has the reason"
+            "the copy of the children is not stored, so saves fail, or outside the mode strong are lost if all nodes stop; \
+             the leader's log has the reason"
                 .to_owned(),
         ),
     })
@@ -365,5 +410,8 @@ async fn record_outcome(
         return false;
     };
     record.copy_status = after(record.copy_status);
-    swap(parts, arbitration, &mut store, &record).await == Ok(true)
+    let is_recorded = swap(parts, arbitration, &mut store, &record).await == Ok(true);
+    // This renewal postpones the next round, which reports to health.
+    arbitration.round_wanted.notify_one();
+    is_recorded
 }

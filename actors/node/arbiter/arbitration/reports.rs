@@ -18,7 +18,7 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
     let is_paused = parts.runtime.lease_guard.closed_for().is_some_and(|time| time >= arbitration.window / 5);
     let mut state = arbitration.state.lock();
     state.obstacle = if let Ok(Action::Wait(obstacle)) = outcome { Some(obstacle) } else { None };
-    let failure = outcome.err();
+    let failure = outcome.err().or_else(|| state.claim_failure.clone());
     if failure != state.failure
         && let Some(reason) = &failure
     {
@@ -37,7 +37,11 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
             ),
         );
     }
-    if is_paused && let Some(obstacle) = state.obstacle {
+    // A node whose claims fail doesn't resume by waiting.
+    if is_paused
+        && state.failure.is_none()
+        && let Some(obstacle) = state.obstacle
+    {
         add(ArbiterConcern::Waiting, obstacle.to_string());
     }
     if state.went_back_at.is_some_and(|at| parts.clock.now().since(at) < REPORTED_FOR) {

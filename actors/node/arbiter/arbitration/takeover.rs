@@ -134,6 +134,7 @@ async fn claim_record(
     claimant: Claimant,
 ) -> Result<(Record, Option<Configuration>), NotRecovered> {
     let failed = |err: Failure| NotRecovered::Unable(err.to_string());
+    let note_failure = |err: &Failure| arbitration.state.lock().claim_failure = Some(err.clone());
     let is_unchanged = || {
         recovering::lineage(parts) == survivor
             && !parts.runtime.lease_guard.is_leaving()
@@ -152,7 +153,7 @@ async fn claim_record(
         && let Some(claim) = watch.claim(&local)
         && let Some(claim) =
             keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), &histories)
-        && swap(parts, arbitration, &mut store, &claim).await.map_err(failed)?
+        && swap(parts, arbitration, &mut store, &claim).await.inspect_err(note_failure).map_err(failed)?
         && is_unchanged()
     {
         drop(store);

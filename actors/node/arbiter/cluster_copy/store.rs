@@ -86,6 +86,8 @@ impl FetchedCopy {
 pub(crate) struct Store {
     places: Slots,
     pub(crate) len_max: usize,
+    /// Shortest time between two writes for changes that wait.
+    pub(crate) pause: Duration,
     window: Duration,
     /// The last error for a part, with its time.
     rejection: Mutex<Option<(Instant, String)>>,
@@ -98,6 +100,7 @@ impl Store {
         Self {
             places: Slots::new(user.records, window, Seal::new(cookies)),
             len_max: user.len_max,
+            pause: user.pause,
             window,
             rejection: Mutex::new(None),
             sealed_for: Mutex::default(),
@@ -142,10 +145,15 @@ impl Store {
         Ok(has_all)
     }
 
+    /// Seals the texts that this node writes from now on.
+    pub(crate) fn begin_sealing(&self) {
+        self.places.seal.begin();
+    }
+
     /// Seals all texts from now on. Stored ones are written again whenever this node's cookies have changed, so that they
     /// outlive the previous cookie. Their ids and contents stay, so at worst another writer has to retry.
     pub(crate) async fn seal(&self) -> Result<(), CopyFailure> {
-        self.places.seal.begin();
+        self.begin_sealing();
         let recipients = self.places.seal.recipients();
         if *self.sealed_for.lock() == recipients {
             return Ok(());

@@ -1,5 +1,7 @@
 //! `tumen cluster found`, `former-copies` and `rejoin`: decisions that a node may not make without an operator.
 
+use std::time::Duration;
+
 use clap::Args;
 use tumen::__cli::shapes::{Cluster, FormerCopies, GivenUp};
 
@@ -8,6 +10,8 @@ use crate::commands::confirmation::{self, Consent};
 use crate::commands::output::{print_error, print_line, show, table, time_text};
 
 const FORMER_COPIES: &str = "/cluster/arbiter/former-copies";
+/// The node waits for one window of the arbiter.
+const RESTORE_WITHIN: Duration = Duration::from_secs(600);
 const FATE_OF_COPY: &str = "If the arbiter's copy of the children is damaged or has another cookie, the cluster begins empty. \
                             A Lease or Postgres keeps that copy: see `tumen cluster former-copies`.";
 
@@ -36,6 +40,9 @@ pub(crate) struct FormerCopiesArgs {
     /// Permanently delete the copy that is stored at this place.
     #[arg(long, value_name = "PLACE")]
     delete: Option<usize>,
+    /// Replace the children, the metadata and the configuration by the copy that is stored at this place.
+    #[arg(long, value_name = "PLACE", conflicts_with = "delete")]
+    restore: Option<usize>,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -56,8 +63,11 @@ pub(crate) fn bootstrap_cluster(client: &Client, args: &BootstrapArgs) -> Result
     })
 }
 
-/// Lists the arbiter's copies that were quarantined when a new cluster was bootstrapped, or deletes one.
+/// Lists the arbiter's copies that were quarantined when a new cluster was bootstrapped, or deletes or restores one.
 pub(crate) fn former_copies(client: &Client, args: &FormerCopiesArgs) -> Result<(), CliError> {
+    if let Some(place) = args.restore {
+        return restore_former_copy(client, args, place);
+    }
     let Some(place) = args.delete else {
         return show(&client.get(FORMER_COPIES)?, args.common.json, copy_table);
     };
@@ -70,6 +80,18 @@ pub(crate) fn former_copies(client: &Client, args: &FormerCopiesArgs) -> Result<
         return Ok(print_line(serde_json::json!({ "deleted": place }))?);
     }
     Ok(print_line(format_args!("the former copy in place {place} was deleted"))?)
+}
+
+fn restore_former_copy(client: &Client, args: &FormerCopiesArgs, place: usize) -> Result<(), CliError> {
+    args.consent.ask(&format!(
+        "The cluster pauses for two to three windows of its arbiter, and continues with the children, metadata and configuration in place {place}. \
+         The present ones become a former copy."
+    ))?;
+    let path = format!("{FORMER_COPIES}/{place}/restore");
+    let response = client.waiting_at_least(RESTORE_WITHIN).post(&path, &serde_json::json!({}))?;
+    show(&response, args.common.json, |_: &GivenUp| {
+        "the copy is restored; the nodes are ready again after about one more window".to_owned()
+    })
 }
 
 fn copy_table(all: &FormerCopies) -> String {

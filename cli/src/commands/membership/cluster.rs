@@ -44,11 +44,10 @@ pub(crate) enum ClusterCommand {
     /// cluster quarantines the copy: see `tumen cluster former-copies`.
     #[command(name = "found")]
     Bootstrap(bootstrap::BootstrapArgs),
-    /// List the copies of previous clusters' children that the arbiter keeps, or delete one copy.
+    /// List the copies of previous clusters' children that the arbiter keeps, or delete or restore one copy.
     ///
     /// When a cluster starts without using the arbiter's copy, it quarantines that copy in the Lease LEASE-copy-PLACE
-    /// or the row CLUSTER/copy/PLACE. To return to a quarantined copy, stop all nodes, write the quarantined text into
-    /// the head of the current copy, and start the nodes again. The manual's page on arbiters has the commands.
+    /// or the row CLUSTER/copy/PLACE.
     FormerCopies(bootstrap::FormerCopiesArgs),
     /// Make a node leave its cluster and join another cluster with the same name that the node has detected.
     ///

@@ -74,7 +74,7 @@ impl EventLog {
                 };
                 match event {
                     Ok(NodeEvent::SnapshotApplied { snapshot, .. }) => {
-                        handle_snapshot(&mut config_changes, snapshot)
+                        handle_snapshot(&mut config_changes, snapshot);
                     }
                     Ok(event) => writer.handle(event),
                     // The difference to the present snapshot contains the effect of missed events.

@@ -143,7 +143,7 @@ async fn store_or_fail(
     outcome
 }
 
-/// Retries the write for at most one window, as long as retrying can help.
+/// Retries the write until the deadline, as long as retrying can help.
 async fn store_until(
     parts: &NodeParts,
     arbitration: &Arbitration,
@@ -153,10 +153,9 @@ async fn store_until(
     deadline: Instant,
 ) -> Result<Stored, CopyFailure> {
     let begun = Instant::now();
-    let deadline = deadline.min(begun + arbitration.window);
     loop {
         let outcome =
-            timeout_at(deadline, store_copy(parts, arbitration, copy_client, local_copy, outlook)).await;
+            timeout_at(deadline, store_copy(parts, arbitration, copy_client, local_copy, outlook, &[])).await;
         let outcome = outcome.map_err(|_| CopyFailure::Timeout(begun.elapsed()))?;
         let delay = match outcome {
             Err(CopyFailure::Outrun | CopyFailure::Timeout(_)) => ASK_EVERY,

@@ -12,17 +12,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{CopyStatus, Histories, Kinship, Loss, Record};
+use tumen_core::cluster::arbiter::{CopyStatus, Histories, Kinship, Loss, Record, is_copy_awaited};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{NodeBoot, PartitionId};
-use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
+use tumen_core::names::arbiter::cluster_copy::{ClusterCopy, with_number_floor};
 use tumen_core::names::arbiter::kept::Contents;
 use tumen_core::names::directories;
 use tumen_core::names::registry::request::Request;
 
 use super::{preserving, refresh};
+use crate::names::failure::NameFailure;
 use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, FetchedCopy, Form, Overwrite};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
@@ -79,7 +80,7 @@ fn date_copy(arbitration: &Arbitration, fetched: &mut FetchedCopy) {
 }
 
 /// Passes the copy to the generation of this node's claim. Returns the configuration with which that generation begins.
-/// Returns none if the node adopts no copy, or is a survivor whose own configuration is at least as new.
+/// Returns none if the node adopts no copy, or is a survivor that has all of it.
 pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     parts: &NodeParts,
     arbitration: &Arbitration,
@@ -99,20 +100,32 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
         .map_err(|err| block_takeover(copy_client, err))?;
     let Some(survivor) = histories.survivor else {
         tracing::info!(children = inherited.child_count(), "restoring the arbiter's copy of the children");
-        return Ok(Some(inherited.configuration_after(None, &Configuration::default()).unwrap_or_default()));
+        let configuration =
+            inherited.configuration_after(None, &Configuration::default()).unwrap_or_default();
+        return Ok(Some(with_number_floor(configuration, claim.time)));
     };
 
     let table = parts.runtime.names.table();
     let held = parts.runtime.replication.replicas().replica_contents();
+    // Otherwise the nodes add what their tables have to the replicas.
+    let has_copy_all = parts.view.snapshots.newest().is_some_and(|it| is_copy_awaited(&it));
+    let mut is_any_restored = false;
     for directory in directories() {
-        let logged = held.iter().find(|it| it.partition == directory).map(|it| it.last);
-        let position = table.position(directory).max(logged.unwrap_or_default());
-        table.set_outdated(directory, inherited.is_ahead_of(survivor, directory, position));
+        let logged = held.iter().find(|it| it.partition == directory).map(|it| it.last).unwrap_or_default();
+        let position = if has_copy_all { logged } else { table.position(directory).max(logged) };
+        let is_outdated = inherited.is_ahead_of(survivor, directory, position);
+        table.set_outdated(directory, is_outdated);
+        is_any_restored |= is_outdated;
     }
 
     let committed = parts.raft.stored_state().map(|it| it.state.configuration).unwrap_or_default();
     let followed = parts.configuration.of(survivor.cluster).filter(|it| it.version() > committed.version());
-    Ok(inherited.configuration_after(Some(survivor), &followed.unwrap_or(committed)))
+    let own = followed.unwrap_or(committed);
+    let newer = inherited.configuration_after(Some(survivor), &own);
+    if !is_any_restored {
+        return Ok(newer);
+    }
+    Ok(Some(with_number_floor(newer.unwrap_or_else(|| Configuration::clone(&own)), claim.time)))
 }
 
 /// Adds two facts to a claim: what the new lineage descends from, and whether this node will adopt the copy. The latter
@@ -284,12 +297,40 @@ pub(super) async fn restore_directories(parts: Arc<Opaque<NodeParts>>, arbitrati
 
 /// Sends the parts until one fails. A directory of which the copy has nothing gets an empty part, and then serves.
 async fn restore(parts: &NodeParts, lineage: Lineage, directory: PartitionId, contents: Option<&Contents>) {
+    if let Some(contents) = contents
+        && let Err(error) = discard_surplus(parts, lineage, directory, contents).await
+    {
+        return tracing::debug!(%directory, %error, "directory not restored, retrying");
+    }
+
     let nothing = Contents::default();
     for part in contents.unwrap_or(&nothing).parts(directory, lineage, &parts.id) {
         if let Err(error) = parts.runtime.names.send(Request::Restore(Box::new(part)), PART_WITHIN).await {
             return tracing::debug!(%directory, %error, "directory not restored, retrying");
         }
     }
+}
+
+/// Removes what an outdated directory has beyond the copy, because a later cluster has deleted that.
+async fn discard_surplus(
+    parts: &NodeParts,
+    lineage: Lineage,
+    directory: PartitionId,
+    contents: &Contents,
+) -> Result<(), NameFailure> {
+    let names = &parts.runtime.names;
+    let mut is_table_current = false;
+    while let Some(surplus) = names.table().surplus(directory, lineage, contents) {
+        let is_restoring = names.table().directory_awaits_copy(directory)
+            && parts.view.snapshots.newest().is_some_and(|it| Lineage::from(&*it) == lineage);
+        if !is_restoring || (is_table_current && surplus.is_empty()) {
+            break;
+        }
+        // After a request, the table also has the entries that were logged but not committed before the takeover.
+        names.send(Request::Discard(Box::new(surplus)), PART_WITHIN).await?;
+        is_table_current = true;
+    }
+    Ok(())
 }
 
 /// Returns whether a peer must wait for its lease because it can't restore the copy. As a primary, it would serve an

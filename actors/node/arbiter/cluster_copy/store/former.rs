@@ -1,7 +1,7 @@
 //! Keeps the copy of a previous cluster until an operator deletes it.
 //!
 //! Such a copy is stored in the place of a part, so it needs no additional record or permission. Its text is that of a
-//! whole copy, so an operator restores it by writing it back into the head.
+//! whole copy.
 
 use std::sync::Arc;
 
@@ -12,8 +12,9 @@ use tumen_core::wire::stable_hash;
 use super::{FetchedCopy, Form, Store};
 use crate::node::arbiter::cluster_copy::slots::{CopyFailure, HEAD, Overwrite};
 use crate::node::arbiter::cluster_copy::text::{
-    Header, UNREADABLE, content_of, id_of, is_former_copy, with_id,
+    Header, UNREADABLE, content_of, decode, id_of, is_former_copy, with_id,
 };
+use crate::task;
 
 impl Store {
     /// Saves the copy that was `fetched` in another place. Returns what the caller may then replace.
@@ -103,6 +104,20 @@ impl Store {
             }
         }
         Ok(copies)
+    }
+
+    /// Reads a previous copy. Returns `None` if the place has none.
+    pub(crate) async fn read_former(&self, place: usize) -> Result<Option<ClusterCopy>, CopyFailure> {
+        let found = self.places.read(place).await?.filter(|(_, text)| place != HEAD && is_former_copy(text));
+        let Some((_, text)) = found else { return Ok(None) };
+        // A copy that was sealed with another cookie has kept its head and its parts. This node may have that cookie now.
+        let mut texts: Vec<Arc<str>> =
+            text.split('|').filter(|it| *it != UNREADABLE).map(Arc::from).collect();
+        let head_count = texts.len().min(1);
+        texts.rotate_left(head_count);
+        let decoded =
+            task::spawn_blocking(move || decode(&texts)).await.map_err(|_| CopyFailure::Panicked)?;
+        decoded.map(|(copy, _)| Some(copy)).ok_or(CopyFailure::Unreadable)
     }
 
     /// Deletes a previous copy. Returns false if the place has none.

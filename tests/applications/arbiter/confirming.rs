@@ -1,0 +1,167 @@
+//! Pods without disks acknowledge a change only once the arbiter's copy has it, and their successors decide what exists.
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+use tumen::testing::TestCluster;
+
+use super::keeping::{noise, start_again};
+use super::{Job, SECOND, TRACES, WINDOW, assert_reason, draw, replaced_within, setup, start, trace};
+use crate::clients::leader_first;
+
+#[tokio::test]
+async fn a_crash_right_after_an_acknowledgement_loses_nothing() {
+    for pods in 1..=3 {
+        drop(TRACES.take());
+        let cluster = start(pods, setup).await;
+        cluster.any_node().start_child::<Job>("gone", ()).await.unwrap();
+        let mut number = None;
+        for round in 0..5 {
+            let node = cluster.any_node();
+            match round {
+                0 => assert_eq!(draw(&cluster, "job").await, 1),
+                1 => drop(node.start_child::<Job>("late", ()).await.unwrap()),
+                2 => node.terminate_child("gone").await.unwrap(),
+                3 => drop(node.cluster_config().set("limit", 8).await.unwrap()),
+                _ => number = Some(node.put_meta("cursor", &7).await.unwrap()),
+            }
+            cluster.kill_all().await;
+            for _ in 1..pods {
+                cluster.add_node().await;
+            }
+            start_again(&cluster).await;
+        }
+
+        let node = cluster.any_node();
+        assert_eq!([draw(&cluster, "job").await, draw(&cluster, "late").await], [2, 1]);
+        assert!(node.lookup("gone").is_none());
+        assert_eq!(node.cluster_config().get("limit").unwrap(), Some(8));
+        assert_eq!(node.get_meta("cursor").unwrap(), Some(7));
+        assert!(node.put_meta("cursor", &8).await.unwrap().0 > number.unwrap().0 + 1000);
+        cluster.kill_all().await;
+    }
+}
+
+#[tokio::test]
+async fn changes_that_wait_together_share_their_writes() {
+    let cluster = start(2, setup).await;
+    let begun = Instant::now();
+    let put = async |key: usize| cluster.any_node().put_meta(format!("key-{key}"), &key).await.unwrap();
+    join_all((0..500).map(put)).await;
+    // Each write takes the simulated store at least 8 ms.
+    assert!(begun.elapsed() < SECOND / 2, "{:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn concurrent_changes_of_two_pods_never_overfill_the_copy() {
+    let own = super::keeping::Own::keeping(100_000);
+    let cluster = own.start().await;
+    cluster.add_node().await;
+    cluster.settle().await;
+    assert_eq!(draw(&cluster, "job").await, 1);
+    sleep(2 * SECOND).await;
+
+    let put =
+        async |key: usize| cluster.node(key % 2).put_meta(format!("key-{key}"), &noise(&cluster, 2000)).await;
+    let errors: Vec<_> = join_all((0..100).map(put)).await.into_iter().filter_map(Result::err).collect();
+    assert!((50..80).contains(&errors.len()), "{}", errors.len());
+    assert!(errors.iter().all(|error| error.code() == "copy_full"), "{errors:?}");
+    assert_eq!(draw(&cluster, "job").await, 2);
+}
+
+#[tokio::test]
+async fn a_save_fails_with_the_stores_answer_while_the_copy_is_not_written() {
+    let cluster = start(1, |node| setup(node).arbiter_window(60 * SECOND)).await;
+    cluster.node(0).put_meta("gone", &1).await.unwrap();
+    cluster.node(0).start_child::<Job>("gone", ()).await.unwrap();
+    cluster.arbiter().stop();
+    // A repeated deletion finds nothing, and that is not durable either.
+    for _ in 0..2 {
+        let node = cluster.node(0);
+        let (meta, child) = tokio::join!(node.delete_meta("gone"), node.terminate_child("gone"));
+        assert_eq!([meta.unwrap_err().code(), child.unwrap_err().code()], ["not_durable"; 2]);
+    }
+    let error = cluster.node(0).put_meta("key", &1).await.unwrap_err();
+    assert_eq!((error.code(), error.changed()), ("not_durable", None));
+    assert!(error.to_string().contains("it is stopped"), "{error}");
+
+    cluster.arbiter().heal();
+    cluster.node(0).put_meta("key", &1).await.unwrap();
+    cluster.kill_all().await;
+    let pod = cluster.add_node().await;
+    sleep(90 * SECOND).await;
+    assert_eq!(cluster.node(pod).get_meta("key").unwrap(), Some(1));
+}
+
+#[tokio::test]
+async fn a_full_copy_rejects_what_would_grow_it_until_a_deletion() {
+    let own = super::keeping::Own::keeping(8000);
+    let cluster = own.start().await;
+    let node = cluster.node(0);
+    node.put_meta("early", &noise(&cluster, 4400)).await.unwrap();
+    sleep(2 * SECOND).await;
+    assert_reason(&cluster, 0, "arbiter_copy_large", "8000 bytes");
+
+    let late = noise(&cluster, 4400);
+    for error in [
+        node.put_meta("late", &late).await.unwrap_err(),
+        node.cluster_config().set("late", &late).await.unwrap_err(),
+    ] {
+        assert_eq!((error.code(), error.changed()), ("copy_full", Some(false)));
+    }
+    assert_eq!(draw(&cluster, "job").await, 1);
+
+    assert!(node.delete_meta("early").await.unwrap());
+    node.put_meta("late", &late).await.unwrap();
+}
+
+async fn replace_frozen_pods(pods: usize, successor_dies: bool) -> TestCluster {
+    drop(TRACES.take());
+    let cluster = start(pods, setup).await;
+    cluster.any_node().start_child::<Job>("gone", ()).await.unwrap();
+    assert_eq!(draw(&cluster, "gone").await, 1);
+    cluster.any_node().put_meta("gone", &1).await.unwrap();
+
+    let frozen = cluster.numbers();
+    for pod in &frozen {
+        cluster.freeze(*pod);
+        cluster.arbiter().cut_off(*pod);
+    }
+    let successor = cluster.add_node().await;
+    cluster.split(&frozen);
+    sleep(WINDOW).await;
+    replaced_within(&cluster, trace("job").fence, 3 * WINDOW).await;
+    cluster.node(successor).terminate_child("gone").await.unwrap();
+    assert!(cluster.node(successor).delete_meta("gone").await.unwrap());
+    if successor_dies {
+        cluster.kill(successor).await;
+    }
+
+    cluster.heal();
+    cluster.arbiter().heal();
+    sleep(3 * WINDOW).await;
+    cluster.settle().await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_pod_that_returns_brings_nothing_back_that_its_successor_has_deleted() {
+    for (pods, successor_dies) in [(1, false), (1, true), (3, false), (3, true)] {
+        let cluster = replace_frozen_pods(pods, successor_dies).await;
+        let node = cluster.node(0);
+        assert!(node.lookup("gone").is_none(), "{pods} pods, {successor_dies}");
+        assert_eq!(node.get_meta::<u8>("gone").unwrap(), None);
+
+        node.start_child::<Job>("gone", ()).await.unwrap();
+        assert_eq!(draw(&cluster, "gone").await, 1);
+        cluster.kill_all().await;
+    }
+}
+
+#[tokio::test]
+async fn single_failed_requests_only_delay_a_takeover() {
+    let cluster = start(2, |node| setup(node).arbiter_window(10 * SECOND)).await;
+    sleep(2 * SECOND).await;
+    cluster.arbiter().disturb_one_in(10);
+    cluster.kill(leader_first(&cluster, 2)[0]).await;
+    replaced_within(&cluster, trace("job").fence, 20 * SECOND).await;
+}
