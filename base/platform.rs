@@ -29,7 +29,7 @@ use self::linux as system;
 #[cfg(target_os = "macos")]
 use self::macos as system;
 pub use self::system::{clock_tick, cpu_limit, drop_cached, memory_limits, private_memory};
-pub use self::system::{host_name, loopback, resident_memory, tcp_progress, threads};
+pub use self::system::{host_name, loopback, release_free_memory, resident_memory, tcp_progress, threads};
 
 /// Longest id of a machine's boot that the journal stores, in bytes.
 const MACHINE_BOOT_LEN_MAX: usize = 64;

@@ -65,6 +65,23 @@ pub fn private_memory() -> Option<u64> {
     status_field("RssAnon:").map(|kib| kib << 10).or_else(resident_memory)
 }
 
+/// Returns the memory that glibc's allocator keeps for reuse to the system. After a burst it would otherwise keep it for good.
+#[cfg_attr(
+    target_env = "gnu",
+    allow(unsafe_code, reason = "only this function of glibc releases its free memory")
+)]
+#[allow(clippy::missing_const_for_fn, reason = "it is empty with other C libraries")]
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    {
+        // SAFETY: the function takes a number, and may be called from any thread at any time.
+        unsafe extern "C" {
+            safe fn malloc_trim(pad: usize) -> c_int;
+        }
+        malloc_trim(0);
+    }
+}
+
 /// Reads the limits of this process's memory.
 pub fn memory_limits() -> MemoryLimits {
     let read = |path| fs::read_to_string(path).unwrap_or_default();

@@ -72,3 +72,6 @@ pub const fn tcp_progress(_: std::os::fd::BorrowedFd<'_>) -> Option<TcpProgress>
 pub const fn cpu_limit() -> Option<f64> {
     None
 }
+
+/// The system's allocator releases free memory by itself.
+pub const fn release_free_memory() {}

@@ -101,6 +101,10 @@ impl Meter {
         let mut resident = None;
         if self.settings.measures_system {
             if self.measurements.is_multiple_of(LIMIT_READ_EVERY) {
+                // Memory that a burst has left with the allocator would otherwise keep the node full.
+                if self.levels[1] != Level::Enough {
+                    platform::release_free_memory();
+                }
                 let limits = platform::memory_limits();
                 self.system_limit = limits.own.or(limits.machine);
             }

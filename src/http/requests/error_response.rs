@@ -14,6 +14,7 @@ use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::partitions::failure;
 use tumen_core::partitions::public_error::CallError;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::supervision::ActorName;
 
@@ -223,14 +224,18 @@ impl IntoResponse for ErrorResponse {
     }
 }
 
-/// Rejections and typed errors are meant for clients, and the other errors of a call have fixed texts. Any other error that
-/// is no fault of the client may quote a failure.
+/// An application's rejections and typed errors are meant for clients, and so is what tumen says about the request itself.
+/// Any other error may quote a failure, or a stored value.
 fn is_private(error: &Error, status: StatusCode) -> bool {
     let is_failure = |code: &str| matches!(code, "worker_failed" | "start_failed");
     match error {
         Error::Typed(_) => false,
+        // This is how a handler's caller gets any of tumen's permanent errors, such as a failed start.
+        Error::Call(CallError::Rejected(text)) => text.failure().rejection() == Some(RejectReason::Other),
         Error::Call(_) => is_failure(error.code()) && !error.is_reply_erased(),
+        Error::Handler(handler) if RejectReason::of(&handler.error) == Some(RejectReason::Other) => true,
         Error::Handler(handler) if handler.passed_on().is_some_and(|cause| is_failure(&cause.code)) => true,
+        Error::ClusterConfig(ConfigFailure::Invalid(Invalid::OtherType(_))) => true,
         _ => is_failure(error.code()) || status.is_server_error(),
     }
 }

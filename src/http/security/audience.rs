@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -58,5 +59,12 @@ pub(crate) fn withhold(code: &str, text: &str) -> String {
     drop(logged_at);
 
     tracing::info!(id, code, text, "reason of a failure withheld from a client");
+    // In a program without logs, the text would otherwise reach nobody. A probe's reason is no failure.
+    if !tracing::dispatcher::has_been_set() && code != "not_ready" {
+        drop(writeln!(
+            std::io::stderr(),
+            "tumen: reason of a failure withheld from a client id={id} code={code} text={text:?}"
+        ));
+    }
     id
 }

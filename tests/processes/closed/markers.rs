@@ -74,6 +74,17 @@ impl Vault {
     }
 
     #[http]
+    async fn start_keeper(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.node_handle().spawn_child::<Keeper>("unborn", String::new()).await.map(drop)
+    }
+
+    #[http]
+    async fn misread(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.node_handle().cluster_config().set("misread", DATA).await?;
+        cx.node_handle().cluster_config().get::<u64>("misread").map(drop)
+    }
+
+    #[http]
     fn crash(&self) {
         assert!(self.0.is_empty(), "{FAILURE}");
     }
