@@ -18,7 +18,7 @@ use tumen_core::supervision::HandlerKind;
 use tumen_core::{MonotonicTime, UnixMillis};
 
 pub(crate) use self::attempts_file::AttemptsFile;
-pub use self::attempts_file::program_id;
+pub use self::attempts_file::build_id;
 pub(crate) use self::findings::Findings;
 use crate::clock::Clock;
 

@@ -11,7 +11,7 @@
 //! | what the node has | [`LocalNode`], [`ReplicaTable`], [`CapacityGuard`], [`Peers`], [`Transfers`], [`KeptCopies`], [`ReplicaStorage`] |
 //! | the actions of replicas | [`PeerQueues`], [`StateSender`], [`Driver`] |
 //! | disk | [`DiskWriter`], [`StateWriter`], [`Reclaimer`] |
-//! | checks | [`Repairs`], [`Comparisons`], [`Completeness`], [`TransferList`] |
+//! | checks | [`Repairs`], [`AntiEntropy`], [`Comparisons`], [`Completeness`], [`TransferList`] |
 //! | primaries and quorums | [`StalledDisks`], [`Floors`], [`Leadership`], [`UncountedReplicas`] |
 //! | requests of other nodes | [`FrameReceiver`], [`StateReceiver`], [`ReplicaRequestHandler`] |
 //!
@@ -19,6 +19,7 @@
 //! This file starts everything and applies the snapshots. `Replication` belongs to the node and
 //! not to the actors that use it. So a restarted worker or manager finds the same replicas, with the same store ids.
 
+mod anti_entropy;
 mod api;
 mod capacity_guard;
 mod comparison;
@@ -54,6 +55,8 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Config, Phase};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use self::anti_entropy::AntiEntropy;
+pub(crate) use self::anti_entropy::{Fork, Inspection};
 use self::capacity_guard::CapacityGuard;
 use self::comparison::Comparisons;
 use self::completeness::Completeness;
@@ -146,6 +149,7 @@ struct Parts {
     state_writer: Arc<StateWriter>,
     reclaimer: Reclaimer,
     repairs: Arc<Repairs>,
+    anti_entropy: Arc<AntiEntropy>,
     comparisons: Arc<Comparisons>,
     completeness: Completeness,
     stalled_disks: Arc<StalledDisks>,
@@ -199,7 +203,16 @@ impl Replication {
         let state_writer = Arc::new(StateWriter::new(&local, &replicas, &capacity, &storage, &driver));
         let reclaimer = Reclaimer::new(&local, &replicas, &capacity, &storage, &driver, &state_writer);
         let repairs = Arc::new(Repairs::new(&local, &replicas, &capacity, &peers, &storage, &state_writer));
-        let comparisons = Arc::new(Comparisons::new(&local, &replicas, &capacity, &peers, &storage, &driver));
+        let anti_entropy = Arc::new(AntiEntropy::new(&local, &replicas, &peers, &storage, &driver));
+        let comparisons = Arc::new(Comparisons::new(
+            &local,
+            &replicas,
+            &capacity,
+            &peers,
+            &storage,
+            &driver,
+            &anti_entropy,
+        ));
         let completeness = Completeness::new(&local, &replicas);
         let stalled_disks = Arc::new(StalledDisks::new(&local, &replicas, &driver));
         let floors = Arc::new(Floors::new(&local, &replicas));
@@ -223,6 +236,7 @@ impl Replication {
         let questions = Arc::new(ReplicaRequestHandler::new(
             &local,
             &repairs,
+            &anti_entropy,
             &comparisons,
             &transfer_list,
             &state_receiver,
@@ -244,6 +258,7 @@ impl Replication {
             state_writer,
             reclaimer,
             repairs,
+            anti_entropy,
             comparisons,
             completeness,
             stalled_disks,
@@ -266,6 +281,8 @@ impl Replication {
         self.parts.local.spawn(async move { this.run_timers().await });
         let this = self.clone();
         self.parts.local.spawn(async move { this.parts.driver.run_in_sync_updates(update_sender).await });
+        let this = self.clone();
+        self.parts.local.spawn(async move { this.parts.anti_entropy.run().await });
 
         // The next three tasks watch for the stop themselves, because a write must not be cancelled halfway.
         let this = self.clone();
@@ -528,6 +545,10 @@ impl Replication {
 
     pub(crate) fn repairs(&self) -> &Repairs {
         &self.parts.repairs
+    }
+
+    pub(crate) fn anti_entropy(&self) -> &AntiEntropy {
+        &self.parts.anti_entropy
     }
 
     pub(crate) fn completeness(&self) -> &Completeness {

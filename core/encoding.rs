@@ -24,6 +24,7 @@ pub mod plain;
 mod positional;
 mod read;
 mod read_back;
+mod state_hash;
 mod tag;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub use parts::{fields_of, struct_of, tuple_of};
 pub use positional::{decode_next, decode_positional, decode_prefix};
 pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use read_back::{Reread, StoreError, check_fits_json, check_read_back, reread, store};
+pub use state_hash::StateHash;
 pub use unknown::{
     Container, KeptData, Rewrite, Rewrites, SeparateOutcome, SeparateValue, UnknownParts, has_unknown,
     keep_unknown, keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,

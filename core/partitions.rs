@@ -18,6 +18,7 @@
 //! invariants     invariants that are checked continuously
 //! ```
 
+pub mod anti_entropy;
 pub mod content;
 pub mod damage;
 pub mod entry;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::codec::{self, STATE_LEN_MAX};
-use tumen_core::encoding::{self, DecodedValue, Encoding};
+use tumen_core::encoding::{self, DecodedValue, Encoding, StateHash};
 
 use crate::error::{Error, Result};
 
@@ -101,10 +101,21 @@ thread_local! {
     static EXPECTED_LEN: Cell<usize> = const { Cell::new(0) };
     /// Set if one of them has run with field names.
     static READING: Cell<Option<Reading>> = const { Cell::new(None) };
+    /// Set within [`hash`]: the length of the values that the default `snapshot` has hashed instead of encoded.
+    static HASHED_LEN: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Restores the previous encoding, even after a panic.
 struct EncodingGuard(Encoding);
+
+/// Ends [`hash`], even after a panic.
+struct HashingGuard;
+
+impl Drop for HashingGuard {
+    fn drop(&mut self) {
+        HASHED_LEN.set(None);
+    }
+}
 
 impl Drop for EncodingGuard {
     fn drop(&mut self) {
@@ -131,8 +142,23 @@ pub(crate) fn has_default_format() -> bool {
     READING.get().is_some()
 }
 
+/// Hashes a state, given its `snapshot`. A worker's own format is hashed as bytes, because serde may not see its state. The
+/// default format is not written at all, because its bytes depend on the order of maps.
+pub(crate) fn hash(snapshot: &dyn Fn() -> Result<Bytes>) -> Result<StateHash> {
+    let _guard = HashingGuard;
+    HASHED_LEN.set(Some(0));
+    let hash = StateHash::of_bytes(&snapshot()?);
+    Ok(StateHash { len: hash.len + HASHED_LEN.get().unwrap_or(0), ..hash })
+}
+
 /// Default implementation of `snapshot`.
 pub(crate) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
+    if let Some(len) = HASHED_LEN.get() {
+        let hash = StateHash::of(worker).map_err(|err| Error::rejected(err.to_string()))?;
+        HASHED_LEN.set(Some(len + hash.len));
+        return Ok(Bytes::copy_from_slice(&hash.value.to_le_bytes()));
+    }
+
     match ENCODING.get() {
         Encoding::Positional => codec::encode_state(worker).map_err(|err| Error::rejected(err.to_string())),
         Encoding::Named => {

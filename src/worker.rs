@@ -15,6 +15,7 @@ pub(crate) mod handle;
 mod handlers;
 pub(crate) mod kv;
 mod merge;
+mod outside_changes;
 mod replicated;
 mod replies;
 mod state_machine;

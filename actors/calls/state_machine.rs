@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding::{Encoding, StateHash};
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::entry::{Change, Changes, KindId, TooManyChanges};
 use tumen_core::partitions::identity::LogPosition;
@@ -55,10 +55,14 @@ pub trait StateMachine: Any + Send {
         Ok(StoredState { format: None, bytes: self.snapshot()? })
     }
 
-    /// Like [`Self::write_state`], but omits data from another version that this program only preserves. Replicas
-    /// compare these bytes.
-    fn write_known_state(&self) -> Result<StoredState, MachineError> {
-        self.write_state()
+    /// Hashes the state, without the data from another version that this program only preserves.
+    fn hash(&self) -> Result<StateHash, MachineError> {
+        Ok(StateHash::of_bytes(&self.snapshot()?))
+    }
+
+    /// Returns why the worker would reject every change, if it would.
+    fn write_obstacle(&self) -> Option<String> {
+        None
     }
 
     /// Replaces the state by what [`Self::write_state`] wrote on any node. After an error nothing has changed.

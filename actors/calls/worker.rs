@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::cluster::placement::snapshot::Mode;
+use tumen_core::encoding::StateHash;
 use tumen_core::entities;
 use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
@@ -22,7 +23,7 @@ use super::body::Input;
 use super::errors::MergeError;
 use super::kept_reply::KeptReply;
 use super::merging;
-use super::state_machine::{ChangeBuffer, StateMachineFactory};
+use super::state_machine::{ChangeBuffer, StateMachineFactory, StoredState};
 pub(crate) use crate::supervision::panic_text;
 use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
@@ -108,6 +109,16 @@ pub trait RunningWorker: Send + 'static {
         None
     }
 
+    /// Hashes the state of a replicated worker, as its replicas do.
+    fn hash_state(&self) -> Option<StateHash> {
+        None
+    }
+
+    /// Serialises that state for its replica, unless that would lose data.
+    fn write_state(&self) -> Option<StoredState> {
+        None
+    }
+
     /// Gives the worker its stop signal and its linked tasks. Called before [`Self::promote`].
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
         drop(signal);
@@ -189,6 +200,8 @@ pub struct WorkerKind {
     /// True if casts from other nodes travel in runs, even if they can't be retried. Applies only to unreplicated
     /// kinds.
     pub streams_casts: bool,
+    /// Name of the state's type, if the application's code computes it on each replica. The replicas then compare their states.
+    pub state_type: Option<&'static str>,
     /// True if starting a worker may run the application's code.
     pub has_start: bool,
     /// Restart delays and time limits for the kind's workers.

@@ -175,8 +175,19 @@ fn text_in(mut slot: &[u8], salt: u64) -> Option<&str> {
     std::str::from_utf8(text).ok()
 }
 
+/// Identifies this executable. Only the linker's id is the same for copies that were installed at different times.
+pub fn build_id() -> u64 {
+    /// Type and owner of the ELF note with that id, which lies within the first 4 KiB.
+    const NOTE: &[u8] = b"\x03\0\0\0GNU\0";
+
+    let mut head = [0; 4096];
+    let read = std::env::current_exe().and_then(File::open).and_then(|mut file| file.read_exact(&mut head));
+    let has_id = read.is_ok() && head.windows(NOTE.len()).any(|bytes| bytes == NOTE);
+    if has_id { tumen_core::wire::stable_hash(&head) } else { program_id() }
+}
+
 /// A number that changes with each build of this program.
-pub fn program_id() -> u64 {
+fn program_id() -> u64 {
     let file = std::env::current_exe().and_then(fs::metadata);
     file.map_or(0, |file| file.len().rotate_left(32) ^ file.mtime().unsigned_abs())
 }

@@ -119,7 +119,7 @@ impl EntityWorker {
                 drop(done);
             }
             // A dropped delivery responds with `NotReady`.
-            (_, None) => {}
+            (_, None) | (PartitionWorkerMsg::Inspect(_), _) => {}
         }
 
         if state.log.must_wait() {

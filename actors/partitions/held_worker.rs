@@ -69,6 +69,7 @@ impl HeldWorker {
             PartitionWorkerMsg::Finish(_)
             | PartitionWorkerMsg::HandOver(_)
             | PartitionWorkerMsg::NodeStopping(_)
+            | PartitionWorkerMsg::Inspect(_)
             | PartitionWorkerMsg::Alarm => {}
         }
     }

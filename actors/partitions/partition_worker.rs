@@ -2,6 +2,7 @@
 
 mod batches;
 mod holding;
+mod inspection;
 mod instance_state;
 mod merging;
 mod tasks;
@@ -29,7 +30,7 @@ use crate::calls::merging::MergeCounters;
 use crate::calls::state_machine::ChangeBuffer;
 use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use crate::cluster::lease_guard::LeaseGuard;
-use crate::replication::{Replication, WorkerLog};
+use crate::replication::{Fork, Replication, WorkerLog};
 use crate::supervision::panic_text;
 use crate::supervision::{Failure, Interrupted, StopSignal, SupervisedInstance};
 use crate::task::boxed_in_place;
@@ -80,6 +81,8 @@ pub struct PartitionWorkerState {
     slot: Option<Arc<WorkerSlot>>,
     /// The partition's log, if the worker is replicated.
     log: Option<WorkerLog>,
+    /// Set if the worker's state is compared with its replica's.
+    fork: Option<Arc<Fork>>,
     cast_order: CastOrder,
     label: ActorLabel,
     alarm: Alarm,
@@ -108,6 +111,12 @@ impl PartitionWorker {
             Box::pin(self.advance(state)).await?;
         }
 
+        if let Some(fork) = &state.fork
+            && !matches!(message, PartitionWorkerMsg::Inspect(_))
+        {
+            fork.handle_run();
+        }
+
         let mut handled = Ok(());
         match message {
             PartitionWorkerMsg::AssignSlot(slot) => {
@@ -123,6 +132,9 @@ impl PartitionWorker {
                 }
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
+            PartitionWorkerMsg::Inspect(inspection) => {
+                handled = Box::pin(self.inspect(state, *inspection)).await
+            }
             PartitionWorkerMsg::Finish(done) => {
                 Box::pin(self.finish_start(state)).await;
                 state.has_finished = true;
@@ -221,6 +233,14 @@ impl Actor for PartitionWorker {
         };
 
         let inbox = self.receiver.inbox().clone();
+        let inspect = move |inspection| {
+            inbox.send(PartitionWorkerMsg::Inspect(Box::new(inspection)));
+        };
+        let anti_entropy = self.replication.anti_entropy();
+        let fork =
+            self.kind.state_type.map(|_| anti_entropy.register_fork(info.fence, self.kind_index, inspect));
+
+        let inbox = self.receiver.inbox().clone();
         self.supervised.on_restart(move |_| {
             inbox.send(PartitionWorkerMsg::Alarm);
         });
@@ -242,6 +262,7 @@ impl Actor for PartitionWorker {
             info,
             slot: None,
             log,
+            fork,
             cast_order: CastOrder::default(),
             alarm: self.receiver.alarm(),
         })

@@ -37,7 +37,7 @@ use crate::calls::request_counters::{PartitionCounters, RequestCounters};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
 use crate::overload::queue_budget::QueueLoad;
-use crate::replication::WorkerLog;
+use crate::replication::{Inspection, WorkerLog};
 use crate::supervision::SupervisedInstance;
 use crate::tasks::TaskGroup;
 
@@ -75,6 +75,8 @@ pub enum PartitionWorkerMsg {
     NodeStopping(oneshot::Sender<()>),
     /// A timer may be due.
     Alarm,
+    /// The state is to be compared with the replica's.
+    Inspect(Box<Inspection>),
 }
 
 impl InboxEntry for PartitionWorkerMsg {

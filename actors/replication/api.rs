@@ -51,6 +51,11 @@ impl Replication {
         self.parts.completeness.count_complete(snapshot)
     }
 
+    /// Returns why a replicated worker would reject every change in a partition that this node has, if one would.
+    pub fn write_obstacle(&self) -> Option<String> {
+        self.parts.replicas.all().iter().find_map(|replica| replica.write_obstacle())
+    }
+
     /// The partitions with a replica on this node.
     pub fn partitions(&self) -> Vec<PartitionId> {
         self.parts.replicas.all().iter().map(|replica| replica.partition).collect()

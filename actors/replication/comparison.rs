@@ -18,6 +18,7 @@ use tumen_core::partitions::replica_check::{CopyReport, Found, PartitionReport, 
 use tumen_core::partitions::replication::Phase;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
+use super::anti_entropy::AntiEntropy;
 use super::capacity_guard::CapacityGuard;
 use super::damage::on_thread;
 use super::driver::Driver;
@@ -59,6 +60,7 @@ pub(super) struct Comparisons {
     peers: Arc<Peers>,
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
+    anti_entropy: Arc<AntiEntropy>,
     /// Held while replicas are compared, because a state can be frozen at only one position.
     lock: tokio::sync::Mutex<()>,
     /// Number of comparisons that run or wait.
@@ -73,6 +75,7 @@ impl Comparisons {
         peers: &Arc<Peers>,
         storage: &Arc<ReplicaStorage>,
         driver: &Arc<Driver>,
+        anti_entropy: &Arc<AntiEntropy>,
     ) -> Self {
         Self {
             local: Arc::clone(local),
@@ -81,6 +84,7 @@ impl Comparisons {
             peers: Arc::clone(peers),
             storage: Arc::clone(storage),
             driver: Arc::clone(driver),
+            anti_entropy: Arc::clone(anti_entropy),
             lock: tokio::sync::Mutex::default(),
             count: AtomicU32::default(),
         }
@@ -139,11 +143,21 @@ impl Comparisons {
 
     /// `None`: this node no longer leads the partition.
     async fn sync_partition(&self, partition: PartitionId) -> Option<PartitionReport> {
+        // Clients read the state of the primary's workers, so the others are compared with that.
+        let replica = self.replicas.get(partition)?;
+        if partition.group == GroupId::Users {
+            self.anti_entropy.follow_forks(&replica).await;
+        }
+
         let late = self.bring_up_to_date(partition).await?;
         let mut tries = 0;
         loop {
             tries += 1;
             let Compared { report, passed } = self.compare(partition, &late).await?;
+            if report.differs() {
+                let fence = replica.sealed_fence();
+                self.driver.drive(&replica, |out| replica.prompt_comparisons(self.local.now(), &fence, out));
+            }
             if !passed || tries >= TRIES_MAX {
                 return Some(report);
             }

@@ -11,10 +11,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
 
 use super::local_node::LocalNode;
+use super::replica::LocalReplica;
 use super::replica_table::ReplicaTable;
 
 /// Knows whether this node has caught up.
@@ -38,7 +40,9 @@ impl Completeness {
     /// replica here. Replicas on lost or leaving nodes are not expected to count. Nor are those on nodes that are away,
     /// because a primary that never reached them can't see whether they count.
     pub(crate) fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
-        self.count_complete_on(snapshot, |_| true)
+        // A deploy is complete only once a failover to this node would change no state.
+        let compares = snapshot.is_at(Release::V0_2_0);
+        self.count_complete_on(snapshot, |_| true, |replica| !compares || replica.are_workers_compared())
     }
 
     /// Number of complete replicas on this node and of all that it should have, while it catches up after a start or an
@@ -47,7 +51,7 @@ impl Completeness {
         if self.has_caught_up.load(Ordering::Acquire) {
             return None;
         }
-        let (complete, all) = self.count_complete_on(snapshot, |node| *node == self.local.me);
+        let (complete, all) = self.count_complete_on(snapshot, |node| *node == self.local.me, |_| true);
         // A snapshot without this node wants no replica here, which would count as caught up from then on.
         if complete == all && self.may_serve_in(snapshot) {
             self.has_caught_up.store(true, Ordering::Release);
@@ -102,6 +106,7 @@ impl Completeness {
         &self,
         snapshot: &Snapshot,
         is_selected: impl Fn(&NodeName) -> bool,
+        is_ready: impl Fn(&LocalReplica) -> bool,
     ) -> (usize, usize) {
         let index = snapshot.member_index(self.local.me.as_str()).map(|at| at as u32);
         let Some(index) = index else { return (0, 0) };
@@ -125,7 +130,9 @@ impl Completeness {
                 nodes.filter(|node| is_selected(node) && !leaving.contains(node)).cloned().collect();
             all += 1;
             complete += usize::from(
-                self.replicas.get(partition).is_some_and(|replica| replica.are_complete(now, &nodes)),
+                self.replicas
+                    .get(partition)
+                    .is_some_and(|replica| replica.are_complete(now, &nodes) && is_ready(&replica)),
             );
         }
         (complete, all)

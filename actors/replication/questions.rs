@@ -6,6 +6,7 @@ use tokio::sync::Semaphore;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
+use super::anti_entropy::AntiEntropy;
 use super::comparison::Comparisons;
 use super::damage::Repairs;
 use super::local_node::LocalNode;
@@ -22,6 +23,7 @@ const REQUESTS_MAX: usize = 64;
 pub(super) struct ReplicaRequestHandler {
     local: Arc<LocalNode>,
     repairs: Arc<Repairs>,
+    anti_entropy: Arc<AntiEntropy>,
     comparisons: Arc<Comparisons>,
     transfer_list: Arc<TransferList>,
     state_receiver: Arc<StateReceiver>,
@@ -32,6 +34,7 @@ impl ReplicaRequestHandler {
     pub(super) fn new(
         local: &Arc<LocalNode>,
         repairs: &Arc<Repairs>,
+        anti_entropy: &Arc<AntiEntropy>,
         comparisons: &Arc<Comparisons>,
         transfer_list: &Arc<TransferList>,
         state_receiver: &Arc<StateReceiver>,
@@ -39,6 +42,7 @@ impl ReplicaRequestHandler {
         Self {
             local: Arc::clone(local),
             repairs: Arc::clone(repairs),
+            anti_entropy: Arc::clone(anti_entropy),
             comparisons: Arc::clone(comparisons),
             transfer_list: Arc::clone(transfer_list),
             state_receiver: Arc::clone(state_receiver),
@@ -78,6 +82,9 @@ impl ReplicaRequestHandler {
             }
             ReplicaRequest::Hash { partition, at } => {
                 ReplicaRequestReply::StateHash(self.comparisons.hash_local_state(partition, at).await)
+            }
+            ReplicaRequest::WorkerState(request) => {
+                ReplicaRequestReply::WorkerState(self.anti_entropy.handle_request(from, request).await)
             }
             ReplicaRequest::FullSync => self
                 .comparisons

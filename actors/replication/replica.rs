@@ -29,6 +29,7 @@ mod entry_buffer;
 mod logged_rows;
 mod pending_batch;
 mod persistence;
+mod pinning;
 mod primary;
 mod role;
 mod sizes;
@@ -69,6 +70,7 @@ use self::entry_buffer::EntryBuffer;
 pub(crate) use self::logged_rows::KEYS_LEN_MAX;
 pub(crate) use self::logged_rows::plan_erasure;
 use self::pending_batch::PendingBatch;
+pub(crate) use self::pinning::PinnedState;
 use self::primary::HeldReply;
 pub(crate) use self::primary::{Handled, NewKeys, PrimaryState};
 use self::role::Role;
@@ -167,6 +169,8 @@ pub(crate) struct LocalReplica {
     /// See [`Self::is_quiet`]. It changes only under the lock.
     is_quiet: AtomicBool,
     primary_status: watch::Sender<PrimaryStatus>,
+    /// Held while a new primary [adopts](super::anti_entropy::AntiEntropy::adopt) the state of a worker.
+    pub(super) adoption: tokio::sync::Mutex<()>,
 }
 
 struct Inner {
@@ -249,6 +253,7 @@ impl LocalReplica {
             store: None,
             is_quiet: AtomicBool::new(false),
             primary_status: watch::Sender::default(),
+            adoption: tokio::sync::Mutex::default(),
         }
     }
 

@@ -5,9 +5,8 @@
 //!  all replicas pause ─▶ the furthest position that one of them applied ─▶ all apply up to there ─▶ hashes ─▶ verdicts
 //! ```
 //!
-//! Two replicas at one position applied the same entries, so their states and the hashes of their serialised bytes must
-//! be the same. This requires a worker whose equal states have equal bytes. A `BTreeMap` has this property, a `HashMap`
-//! does not.
+//! Two replicas at one position applied the same entries, so the hashes of their states must be the same. This check is for
+//! operators, and covers all data. [Anti-entropy](super::anti_entropy) compares and repairs the workers' states continuously.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use tumen_actors::calls::MachineError;
-use tumen_core::encoding::{self, Encoding, Rewrites, rewrite};
+use tumen_core::encoding::{self, Encoding, Rewrites, StateHash, rewrite};
 
 use super::replicated::{Replicated, encoding_of};
 use crate::error::Result;
-use crate::stored_state::{Reading, expect_len, with_encoding};
+use crate::stored_state::{self, Reading, expect_len, with_encoding};
+
+/// Length of a state in bytes above which the test kit no longer checks it after each change.
+pub(super) const CHECKED_IN_TESTS_LEN_MAX: usize = 16 << 10;
 
 /// The state of a replicated worker.
 pub(super) trait AnyState {
@@ -37,6 +40,14 @@ pub(super) trait AnyState {
 
     /// Restores a state of this kind, and writes it again.
     fn rewrite_snapshot(&self, snapshot: &[u8]) -> Result<Bytes>;
+
+    /// The hash by which replicas are compared.
+    fn hash(&self) -> Result<StateHash> {
+        stored_state::hash(&|| self.write_snapshot())
+    }
+
+    /// The hash of a state that was restored from this one's snapshot.
+    fn hash_restored(&self) -> Result<StateHash>;
 }
 
 impl<W: Replicated> AnyState for W {
@@ -97,6 +108,11 @@ impl<W: Replicated> AnyState for W {
 
     fn rewrite_snapshot(&self, snapshot: &[u8]) -> Result<Bytes> {
         W::restore(snapshot)?.snapshot()
+    }
+
+    fn hash_restored(&self) -> Result<StateHash> {
+        let (restored, _) = with_encoding(Encoding::Named, || W::restore(&self.snapshot()?));
+        AnyState::hash(&restored?)
     }
 }
 

@@ -189,6 +189,7 @@ pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8])
         let reset = || {
             *worker = W::default();
             cx.unknown = UnknownData::NONE;
+            cx.outside_changes.handle_applied(worker);
         };
         let changes = cx.changes.as_mut().ok_or_else(malformed)?;
         changes.commit_in(Encoding::Named, Bytes::new(), reset).map_err(|_| malformed())?;

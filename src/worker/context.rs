@@ -20,6 +20,7 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::{Epoch, NodeName, PartitionId};
 
 use super::handle::Handle;
+use super::outside_changes::OutsideChanges;
 use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::message::plain::{ReplyWay, take_message};
@@ -46,6 +47,7 @@ pub struct Context<W> {
     pub(super) has_committed: bool,
     /// Set in a test cluster, while the state is small.
     pub(super) checks_each_change: bool,
+    pub(super) outside_changes: OutsideChanges,
     /// Key of the present call, if it was sent.
     pub(super) key: Option<Bytes>,
     pub(super) unknown: UnknownData,
@@ -71,6 +73,7 @@ impl<W> Context<W> {
             key: None,
             has_committed: false,
             checks_each_change: false,
+            outside_changes: OutsideChanges::default(),
             has_handler_begun: false,
             is_handling_message: false,
             unknown: UnknownData::NONE,

@@ -186,6 +186,7 @@ where
         mode: None,
         can_merge: false,
         streams_casts: W::STREAM_CASTS,
+        state_type: None,
         has_start: true,
         supervision: W::SUPERVISION,
         factory: begin,

@@ -17,16 +17,13 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::table::Row;
 
-use super::any_state::{AnyState, check_snapshot};
+use super::any_state::{AnyState, CHECKED_IN_TESTS_LEN_MAX, check_snapshot};
 use super::context::Context;
 use super::handle::Worker;
 use crate::error::{Error, Result};
 use crate::message::{Message, encode, store};
 use crate::stored_state::{self, StoredState};
 use crate::tasks::{Answers, AsWorker};
-
-/// Length of a state in bytes above which the test kit no longer checks it after each change.
-const CHECKED_IN_TESTS_LEN_MAX: usize = 16 << 10;
 
 /// A worker whose state is kept on all replicas of its partition.
 ///
@@ -81,7 +78,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// Applies a change to the state. Every replica applies the same changes in the same order, so the result must be
     /// deterministic. The method must not use a clock, random numbers, the iteration order of a `HashMap`, or any external
-    /// data.
+    /// data. If replicas differ anyway, they take the primary's state, and health reports `replicas_differed`.
     ///
     /// If it panics on the primary, the change is not logged, and the worker restarts from the log. A replica on which it
     /// panics counts as unreadable until its node restarts.
@@ -121,8 +118,9 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// Encodes the state for a new replica. Default: the serde encoding.
     ///
-    /// All replicas should encode equal states in the same way, because [`Admin::full_sync`](crate::Admin::full_sync) compares
-    /// the hashes of these bytes. A `BTreeMap` meets this requirement, a `HashMap` does not.
+    /// If you replace the default, encode equal states in the same way, because replicas compare the hashes of these bytes.
+    /// Otherwise tumen repairs your replicas only after a deploy. With the default, the order of a `HashMap` or `HashSet`
+    /// doesn't count.
     ///
     /// # Errors
     /// The state cannot be encoded. Existing replicas continue, but no new one can be created.
@@ -262,6 +260,7 @@ impl<W: Replicated> Context<W> {
         if !self.has_committed && W::needs_room(&change) {
             self.check_capacity()?;
         }
+        self.outside_changes.assert_none(worker);
         let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
         let encoding = encoding_of::<W>();
         let rejected =
@@ -279,6 +278,7 @@ impl<W: Replicated> Context<W> {
         }
         let committed = changes.commit_in(encoding, bytes, || {
             worker.apply(change);
+            self.outside_changes.handle_applied(worker);
             if is_checked && self.checks_each_change {
                 self.checks_each_change = check_in_test(worker);
             }

@@ -16,12 +16,13 @@ use tumen_actors::calls::{MachineError, MergeError, RunningWorker, WorkerFactory
 use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::table::Seen;
 use tumen_actors::tasks::Tasks;
-use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
+use tumen_core::encoding::{Encoding, StateHash, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::Part;
 
+use super::any_state::AnyState;
 use super::context::Context;
 use super::handlers::{
     PreparedKind, RespondToQuery, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start,
@@ -29,6 +30,7 @@ use super::handlers::{
 };
 use super::kv::values::Values;
 use super::merge::MergeFunction;
+use super::outside_changes::OutsideChanges;
 use super::replicated::Replicated;
 use super::unknown::UnknownData;
 use crate::error::Error;
@@ -62,6 +64,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
         mode: W::MODE,
         can_merge: merge.is_some(),
         streams_casts: false,
+        state_type: (!W::IS_BUILT_IN).then(std::any::type_name::<W>),
         has_start: W::HAS_START,
         supervision: W::SUPERVISION,
         factory: begin,
@@ -167,8 +170,12 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         self.unknown.write_checked_state(&self.worker)
     }
 
-    fn write_known_state(&self) -> Result<StoredBytes, MachineError> {
-        UnknownData::NONE.write_state(&self.worker)
+    fn hash(&self) -> Result<StateHash, MachineError> {
+        AnyState::hash(&self.worker).map_err(MachineError::unwritable)
+    }
+
+    fn write_obstacle(&self) -> Option<String> {
+        self.unknown.check_writable().err().map(|reason| format!("a change is rejected, because {reason}"))
     }
 
     fn read_state(
@@ -242,11 +249,30 @@ struct PrimaryWorker<W> {
     node: NodeCell,
 }
 
+impl<W: Replicated> PrimaryWorker<W> {
+    /// Runs a handler. A test cluster then checks that only `apply` has changed the state.
+    #[inline]
+    fn run_checked<'a>(
+        &'a mut self,
+        handler: impl for<'b> FnOnce(&'b mut TypedWorker<W>) -> BoxFuture<'b, Reply> + Send + 'a,
+    ) -> BoxFuture<'a, Reply> {
+        let running = &mut self.running;
+        if !running.cx.outside_changes.is_watching() {
+            return handler(running);
+        }
+        Box::pin(async move {
+            let reply = handler(running).await;
+            running.cx.outside_changes.assert_none(&running.worker);
+            reply
+        })
+    }
+}
+
 impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
         self.running.cx.has_handler_begun = false;
         self.running.cx.is_handling_message = true;
-        self.running.handle(message, body)
+        self.run_checked(move |running| running.handle(message, body))
     }
 
     fn prefetch(&mut self, batch: &[Delivery]) -> Option<BoxFuture<'static, ()>> {
@@ -271,6 +297,16 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.cx.changes.as_mut()
     }
 
+    fn hash_state(&self) -> Option<StateHash> {
+        AnyState::hash(&self.running.worker).ok()
+    }
+
+    fn write_state(&self) -> Option<StoredBytes> {
+        let TypedWorker { worker, cx, .. } = &self.running;
+        // Only the replica has the changes of a replay.
+        cx.unknown.replay().is_none().then(|| cx.unknown.write_checked_state(worker).ok())?
+    }
+
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
         self.running.connect(signal, tasks);
     }
@@ -280,8 +316,14 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         let started = async {
             cx.node = self.node.wait().await;
             cx.checks_each_change = cx.node.is_simulated();
+            if cx.checks_each_change && !W::IS_BUILT_IN {
+                cx.outside_changes = OutsideChanges::watch(worker);
+            }
             worker.on_start(cx).await?;
-            worker.on_promote(cx).await.inspect(|()| cx.spawner.commit())
+            worker.on_promote(cx).await?;
+            cx.outside_changes.assert_none(worker);
+            cx.spawner.commit();
+            Ok(())
         };
         started.map(|result| result.map_err(failure_of_start)).boxed()
     }
@@ -299,7 +341,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     }
 
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
-        self.running.handle_timer()
+        self.run_checked(TypedWorker::handle_timer)
     }
 
     fn hand_over(&mut self) -> BoxFuture<'_, ()> {

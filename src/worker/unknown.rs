@@ -146,6 +146,15 @@ impl UnknownData {
         self.check_replay_len(2 * REPLAY_LEN_MAX)
     }
 
+    /// Fails if a primary with this data rejects every change.
+    #[inline]
+    pub(super) fn check_writable(&self) -> Result<(), UnknownDataError> {
+        if self.is_too_large {
+            return Err(UnknownDataError::StateTooLarge);
+        }
+        self.check_replay_len(REPLAY_LEN_MAX)
+    }
+
     fn check_replay_len(&self, len_max: usize) -> Result<(), UnknownDataError> {
         if self.replay.as_ref().is_some_and(|replay| replay.len >= len_max) {
             return Err(UnknownDataError::ReplayFull { len_max });
@@ -318,10 +327,7 @@ impl UnknownData {
         change: Bytes,
     ) -> Result<Bytes, UnknownDataError> {
         self.compact(worker);
-        if self.is_too_large {
-            return Err(UnknownDataError::StateTooLarge);
-        }
-        self.check_replay_len(REPLAY_LEN_MAX)?;
+        self.check_writable()?;
         let Some(kept) = &mut self.kept else { return Ok(change) };
         let changed_state = || worker.encode_changed(&change);
         let completed = kept.complete(&change, || worker.encode_named(), changed_state, worker.rewrites());

@@ -49,6 +49,8 @@ pub const CLUSTER_KEY: &[u8] = b"cluster";
 pub const CLUSTER_SINCE_KEY: &[u8] = b"cluster-since";
 /// Key that exists if the store went back in time, until its replicas have new store ids.
 pub const DISTRUSTED_KEY: &[u8] = b"distrusted";
+/// Key of the id of the program that has computed the states of all replicated workers.
+const PROGRAM_KEY: &[u8] = b"program";
 /// Key of the newest snapshot.
 pub const SNAPSHOT_KEY: &[u8] = b"plan";
 
@@ -405,6 +407,16 @@ pub fn read_cluster_since(store: &Store) -> Result<u64, StoreError> {
         .read(Keyspace::Node, CLUSTER_SINCE_KEY)?
         .and_then(|bytes| codec::decode(&bytes, 64).ok())
         .unwrap_or(0))
+}
+
+/// Stores the id of the program that has computed the states of all replicated workers.
+pub fn put_program(program: u64, batch: Batch) -> Batch {
+    batch.put(Keyspace::Node, PROGRAM_KEY, codec::encode(&program))
+}
+
+/// Reads that id. An unreadable one counts as that of another program.
+pub fn read_program(store: &Store) -> Option<u64> {
+    codec::decode(&store.read(Keyspace::Node, PROGRAM_KEY).ok()??, 64).ok()
 }
 
 /// Makes the next run give new store ids to all replicas.

@@ -78,6 +78,7 @@ mod replicated_failover;
 mod replicated_handover;
 mod replicated_history;
 mod replicated_joiner;
+mod replicated_workers;
 mod restart;
 mod rollout;
 mod scaling;

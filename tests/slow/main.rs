@@ -31,6 +31,7 @@ mod disks;
 mod doubts;
 mod effects;
 mod entities;
+mod equal_replicas;
 mod evolution;
 mod failing_calls;
 mod failure_storm;

@@ -2,6 +2,7 @@
 //! share, so a panic must not unwind into those tasks.
 
 use bytes::Bytes;
+use tumen_core::encoding::StateHash;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::identity::LogPosition;
@@ -75,8 +76,12 @@ impl StateMachine for GuardedMachine {
         self.read(|machine| machine.write_state())
     }
 
-    fn write_known_state(&self) -> Result<StoredState, MachineError> {
-        self.read(|machine| machine.write_known_state())
+    fn hash(&self) -> Result<StateHash, MachineError> {
+        self.read(|machine| machine.hash())
+    }
+
+    fn write_obstacle(&self) -> Option<String> {
+        self.machine.write_obstacle()
     }
 
     fn read_state(&mut self, state: &StoredState) -> Result<Completeness, MachineError> {

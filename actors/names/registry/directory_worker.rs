@@ -87,6 +87,7 @@ pub(crate) fn worker_kind(
         mode: None,
         can_merge: false,
         streams_casts: false,
+        state_type: None,
         has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),

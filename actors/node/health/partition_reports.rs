@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::health::{Reason, Told, Troubled};
+use tumen_core::cluster::health::{Reason, Told};
 use tumen_core::cluster::placement::coordinator::UnreadableReplicas;
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -34,6 +34,7 @@ use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::partitions::replication::PartitionState;
 use tumen_core::sorting::SharedSort;
 
+pub(crate) use self::conditions::nodes_with_read_only_workers;
 pub(crate) use self::directories::UnservedDirectories;
 use super::entity_reports::EntityReports;
 use super::events::Event;
@@ -99,8 +100,9 @@ pub(crate) struct PartitionReports {
     lagging: RetainedReport<lagging::LaggingReport>,
     damage: RetainedReport<damage::Reports>,
     conditions: Vec<conditions::Condition>,
-    /// The replicas that get no state snapshot, and the reason for the first one.
-    snapshots: RetainedReport<Option<(Troubled, String)>>,
+    replica_problems: [conditions::ReplicaProblem; 2],
+    /// True if a replicated worker would reject every change.
+    read_only: RetainedReport<bool>,
 }
 
 impl PartitionReports {
@@ -132,7 +134,8 @@ impl PartitionReports {
             lagging: RetainedReport::new(hub, "lagging"),
             damage: RetainedReport::new(hub, "damage"),
             conditions: conditions::all(hub),
-            snapshots: RetainedReport::new(hub, "snapshots"),
+            replica_problems: conditions::replica_problems(hub),
+            read_only: conditions::read_only_reports(hub),
         }
     }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use tumen_core::cluster::consensus::voters;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::PartitionId;
+use tumen_core::ids::{NodeBoot, PartitionId};
 
 use super::Runtime;
+use crate::node::health::partition_reports;
 use crate::node::placement::placement_reports;
 use crate::node::recovery::recovering;
 
@@ -172,6 +173,11 @@ impl Runtime {
         let failing =
             Some(format!("the entries of presence and the members of groups are still arriving from {peer}"));
         Err(NotReady::Starting { running: progress.running, wanted: progress.wanted, failing })
+    }
+
+    /// The nodes on which a replicated worker would reject every change.
+    pub fn nodes_with_read_only_workers(&self) -> Vec<NodeBoot> {
+        partition_reports::nodes_with_read_only_workers(&self.parts.hub)
     }
 
     /// The members' reports about workers that don't start.

@@ -131,6 +131,8 @@ impl PartitionWorker {
         let factory = self.kind.factory.clone();
         let info = state.info.clone();
         let log = state.log.clone();
+        let replication = state.fork.is_some().then(|| self.replication.clone());
+        let kind_index = self.kind_index;
         let supervised = self.supervised.clone();
         let limit = self.start_limit(&state.failures);
         let tasks = self.new_tasks(state);
@@ -140,6 +142,9 @@ impl PartitionWorker {
             let group = info.partition().group;
             let hooks = pin!(async {
                 previous_tasks.wait_for_aborted().await;
+                if let Some(replication) = replication {
+                    Box::pin(replication.anti_entropy().adopt(info.fence, kind_index.0.into())).await;
+                }
                 let mut worker = match factory {
                     WorkerFactory::Unreplicated(starter) => starter(info).await?,
                     WorkerFactory::Replicated(_) => create(info, log.as_ref())?,

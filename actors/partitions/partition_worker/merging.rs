@@ -20,7 +20,7 @@ use tumen_core::partitions::entry::{CHANGES_LEN_MAX, Changes};
 use tumen_core::partitions::failure::Failure;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::instance_state::AbsentWorker;
+use super::inspection::on_thread;
 use super::{PartitionWorker, panic_text};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog};
@@ -29,7 +29,6 @@ use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::{RunningRequest, WorkerLog};
 use crate::supervision::Interrupted;
-use crate::task;
 
 /// Limits of one log entry: its number of changes, and their bytes unless a single change has more. They are below what
 /// an entry can hold, because the entries of other partitions use the same connections.
@@ -163,14 +162,7 @@ async fn compute_changes(
     if state.len() < BLOCKING_LEN_MIN {
         return Ok(compute_changes_now(&**worker, &state));
     }
-    let moved = std::mem::replace(worker, Box::new(AbsentWorker));
-    let computing = task::spawn_blocking(move || {
-        let computed = compute_changes_now(&*moved, &state);
-        (moved, computed)
-    });
-    let (returned, computed) = computing.await.map_err(|err| Interrupted::Failed(err.to_string()))?;
-    *worker = returned;
-    Ok(computed)
+    on_thread(worker, move |worker| compute_changes_now(worker, &state)).await
 }
 
 fn compute_changes_now(worker: &dyn RunningWorker, state: &[u8]) -> Result<Vec<Bytes>, String> {

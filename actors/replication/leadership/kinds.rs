@@ -52,12 +52,15 @@ impl ReplicatedKindsByGroup {
 }
 
 /// One replicated kind of this program.
+#[derive(Clone)]
 pub(crate) struct ReplicatedKind {
     pub(crate) name: Kind,
     pub(super) can_merge: bool,
     pub(crate) factory: StateMachineFactory,
-    messages: Box<[(MessageId, &'static str)]>,
+    messages: Arc<[(MessageId, &'static str)]>,
     pub(crate) mode: Option<Mode>,
+    /// See [`WorkerKind::state_type`](crate::calls::WorkerKind::state_type).
+    pub(crate) state_type: Option<&'static str>,
 }
 
 impl ReplicatedKinds {
@@ -67,8 +70,15 @@ impl ReplicatedKinds {
                 let messages = kind.messages.as_slice().into();
                 let name = kind.name.clone();
                 let can_merge = kind.can_merge;
-                let mode = kind.mode;
-                Some(ReplicatedKind { name, can_merge, factory: Arc::clone(factory), messages, mode })
+                let factory = Arc::clone(factory);
+                Some(ReplicatedKind {
+                    name,
+                    can_merge,
+                    factory,
+                    messages,
+                    mode: kind.mode,
+                    state_type: kind.state_type,
+                })
             }
             WorkerFactory::Unreplicated(_) => None,
         });
@@ -78,6 +88,11 @@ impl ReplicatedKinds {
     /// The kinds in the order of their [`KindIndex`] in this program.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ReplicatedKind> {
         self.kinds.iter()
+    }
+
+    /// The kinds whose replicas compare their states, with their indexes.
+    pub(crate) fn compared(&self) -> impl Iterator<Item = (usize, &ReplicatedKind)> {
+        self.iter().enumerate().filter(|(_, kind)| kind.state_type.is_some())
     }
 
     /// The table of kind ids for the group's data, if this node knows it.
@@ -120,7 +135,7 @@ impl ReplicatedKinds {
         let find =
             |id| self.kinds.iter().position(|kind| kind.messages.iter().any(|(known, _)| *known == id));
         find(message)
-            .or_else(|| find(message.find_moved(self.kinds.iter().flat_map(|it| &it.messages).copied())?))
+            .or_else(|| find(message.find_moved(self.kinds.iter().flat_map(|it| &*it.messages).copied())?))
     }
 
     /// Replication mode of this kind in a group with this mode.

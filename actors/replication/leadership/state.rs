@@ -16,6 +16,7 @@ mod format;
 mod histories;
 mod snapshots;
 mod table_kinds;
+mod workers;
 
 use std::collections::BTreeMap;
 
@@ -35,6 +36,7 @@ use self::format::KindData;
 use self::histories::Histories;
 pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;
+pub(crate) use self::workers::{LoadedWorker, WorkerData};
 use super::kinds::ReplicatedKinds;
 use crate::calls::MachineError;
 use crate::calls::state_machine::{Completeness, StateMachine};

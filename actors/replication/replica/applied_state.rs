@@ -1,17 +1,19 @@
 //! The state of a replica, which follows the committed part of its log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tumen_core::partitions::anti_entropy::{Agreement, Origin};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Body, ReplicaLog};
 use tumen_core::time::MonotonicTime;
 
 use super::pending_batch::PendingBatch;
-use crate::replication::leadership::state::{ReplicatedState, StateError};
+use crate::replication::leadership::state::{LoadedWorker, ReplicatedState, StateError};
 use crate::table::Table;
 
 /// Delay after a change until a state that didn't read back is checked again.
@@ -27,12 +29,25 @@ pub(super) struct AppliedState {
     error: Option<StateError>,
     is_partial: bool,
     has_replay: bool,
+    write_obstacle: Option<String>,
     are_histories_long: bool,
     workers_len: usize,
     read_back: Option<ReadBackProblem>,
     hold: Option<Hold>,
     /// The last sequence that may be applied until a backup has copied the state.
     copy_end: Option<u64>,
+    pin: Option<Pin>,
+    last_pin_id: u64,
+    /// By the index of each kind whose replicas are compared.
+    agreements: BTreeMap<usize, Agreement>,
+}
+
+/// See [`PinnedState`](super::PinnedState).
+#[derive(Clone, Copy)]
+struct Pin {
+    id: u64,
+    last_sequence: u64,
+    since: MonotonicTime,
 }
 
 /// A worker's state that didn't read back.
@@ -61,14 +76,18 @@ impl AppliedState {
             position: state.applied(),
             table: state.table().clone(),
             error: (!state.is_numbered()).then_some(StateError::Unnumbered),
+            agreements: agreements_of(&state, Origin::Stored),
             state: Arc::new(Mutex::new(state)),
             is_partial: false,
             has_replay: false,
+            write_obstacle: None,
             are_histories_long: false,
             workers_len: 0,
             read_back: None,
             hold: None,
             copy_end: None,
+            pin: None,
+            last_pin_id: 0,
         }
     }
 
@@ -116,6 +135,8 @@ impl AppliedState {
     /// Continues with the state of another replica.
     pub(super) fn replace(&mut self, state: ReplicatedState, error: Option<StateError>) {
         self.position = state.applied();
+        self.pin = None;
+        self.agreements = agreements_of(&state, Origin::Received);
         // Use a new lock, so that nothing waits for a task that is still serialising the previous state.
         self.state = Arc::new(Mutex::new(state));
         self.error = error;
@@ -133,6 +154,7 @@ impl AppliedState {
         let mut state = self.state.lock();
         self.is_partial = state.take_partial();
         self.has_replay = state.has_replay();
+        self.write_obstacle = state.write_obstacle();
         self.table = state.table().clone();
         self.are_histories_long = false;
         self.workers_len = state.workers_len();
@@ -204,7 +226,8 @@ impl AppliedState {
         pending: &mut PendingBatch,
         fence: Option<&Fence>,
     ) -> u64 {
-        let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
+        let pin_end = self.pin.map_or(u64::MAX, |pin| pin.last_sequence);
+        let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence).min(pin_end);
         let commit_index =
             replica_log.commit_position().sequence.min(hold_end).min(self.copy_end.unwrap_or(u64::MAX));
         if self.position.sequence >= commit_index {
@@ -233,6 +256,8 @@ impl AppliedState {
         self.position = state.applied();
         self.is_partial |= state.take_partial();
         self.has_replay = state.has_replay();
+        // Only a worker with a replay rejects changes.
+        self.write_obstacle = if self.has_replay { state.write_obstacle() } else { None };
         self.are_histories_long = state.are_histories_long();
         self.workers_len = state.workers_len();
         self.position.sequence - before
@@ -265,7 +290,7 @@ impl AppliedState {
     }
 
     pub(super) fn held_since(&self) -> Option<MonotonicTime> {
-        self.hold.map(|hold| hold.since)
+        self.hold.map(|hold| hold.since).into_iter().chain(self.pin.map(|pin| pin.since)).min()
     }
 
     pub(super) fn expire_hold(&mut self, now: MonotonicTime) {
@@ -275,4 +300,49 @@ impl AppliedState {
     pub(super) const fn end_hold(&mut self) {
         self.hold = None;
     }
+
+    /// Pauses after this entry. Returns the id of the pin, or `None` if there is one already.
+    pub(super) fn pin(&mut self, now: MonotonicTime, last_sequence: u64) -> Option<u64> {
+        if self.pin.is_some() {
+            return None;
+        }
+        self.last_pin_id += 1;
+        self.pin = Some(Pin { id: self.last_pin_id, last_sequence, since: now });
+        Some(self.last_pin_id)
+    }
+
+    /// Returns `false` if the pin is gone, because the state was replaced.
+    pub(super) fn move_pin(&mut self, id: u64, last_sequence: u64) -> bool {
+        self.pin.as_mut().filter(|pin| pin.id == id).map(|pin| pin.last_sequence = last_sequence).is_some()
+    }
+
+    pub(super) fn unpin(&mut self, id: u64) {
+        self.pin.take_if(|pin| pin.id == id);
+    }
+
+    pub(super) const fn agreements(&self) -> &BTreeMap<usize, Agreement> {
+        &self.agreements
+    }
+
+    pub(super) fn agreement_mut(&mut self, kind: usize) -> Option<&mut Agreement> {
+        self.agreements.get_mut(&kind)
+    }
+
+    /// See [`ReplicatedState::replace_worker`]. Returns `false` if another task has the state's lock.
+    pub(super) fn replace_worker(&mut self, kind: usize, loaded: &mut LoadedWorker) -> bool {
+        let Some(mut state) = self.state.try_lock() else { return false };
+        state.replace_worker(kind, loaded);
+        self.has_replay = state.has_replay();
+        self.write_obstacle = state.write_obstacle();
+        true
+    }
+
+    /// See [`ReplicatedState::write_obstacle`].
+    pub(super) fn write_obstacle(&self) -> Option<&str> {
+        self.write_obstacle.as_deref()
+    }
+}
+
+fn agreements_of(state: &ReplicatedState, origin: Origin) -> BTreeMap<usize, Agreement> {
+    state.compared_kinds().map(|kind| (kind, Agreement::new(origin))).collect()
 }

@@ -62,6 +62,7 @@ pub(crate) struct DiskState {
     is_queued: bool,
     /// True if its state is being written, or will be soon.
     is_writing_state: bool,
+    rewrite: Rewrite,
     /// True if this run has written its state.
     has_written_state: bool,
     /// Nothing further is written, because the replica was deleted or the disk failed.
@@ -74,6 +75,16 @@ pub(crate) struct DiskState {
     unreplaced_len: u64,
     /// Responses that are waiting for a write, in the order of those writes.
     held_replies: VecDeque<WaitingReply>,
+}
+
+/// Progress of the state snapshot that follows a repair. The log doesn't have the repair, so a restart before that would undo it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Rewrite {
+    #[default]
+    None,
+    /// A write that is already running may have the state from before.
+    Requested,
+    Running,
 }
 
 #[derive(Debug)]
@@ -114,7 +125,11 @@ impl DiskState {
 
         let behind =
             replica_log.commit_position().sequence.saturating_sub(replica_log.snapshot_position().sequence);
-        if applied.error().is_none() && self.needs_state_write(behind, applied.is_partial()) {
+        let rewrites = self.rewrite == Rewrite::Requested && !self.is_writing_state;
+        if rewrites {
+            self.rewrite = Rewrite::Running;
+        }
+        if rewrites || (applied.error().is_none() && self.needs_state_write(behind, applied.is_partial())) {
             self.is_writing_state = true;
             out.needs_state_write = true;
         }
@@ -275,6 +290,18 @@ impl DiskState {
     /// further.
     pub(crate) const fn end_state_write(&mut self) {
         self.is_writing_state = false;
+        if matches!(self.rewrite, Rewrite::Running) {
+            self.rewrite = Rewrite::None;
+        }
+    }
+
+    /// Records that the state has changed without a log entry.
+    pub(super) const fn request_rewrite(&mut self) {
+        self.rewrite = Rewrite::Requested;
+    }
+
+    pub(super) fn awaits_rewrite(&self) -> bool {
+        self.rewrite != Rewrite::None && !self.is_closed
     }
 
     /// Called once the store has all bytes of a state. `is_accepted` means that the state machine has accepted it.

@@ -106,6 +106,7 @@ fn failing_kinds(tries: &Arc<Mutex<Vec<Instant>>>) -> Kinds {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        state_type: None,
         has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),

@@ -422,6 +422,15 @@ pub enum Reason {
         /// The reason for the first partition. It names the kind and the field, if one is the cause.
         cause: String,
     },
+    /// Replicas of a worker have recently differed, although they ran the same program. They took the primary's state.
+    ReplicasDiffered {
+        /// The first member that reports this.
+        node: NodeName,
+        /// The partitions.
+        troubled: Troubled,
+        /// The kind and the likely cause.
+        cause: String,
+    },
 }
 
 impl Reason {
@@ -458,6 +467,7 @@ impl Reason {
             Self::KeysFull(_) => "keys_full",
             Self::UnknownData(_) => "unknown_data",
             Self::SnapshotsFailing { .. } => "snapshots_failing",
+            Self::ReplicasDiffered { .. } => "replicas_differed",
             Self::ActorsTroubled { trouble: problem, .. } => problem.code(),
             Self::DiskStalled { .. } => "disk_stalled",
             Self::ShortOfRoom { resource: Resource::Disk, is_full: false, .. } => "disk_low",
@@ -544,6 +554,7 @@ impl Reason {
             | Self::DirectoryLow { .. }
             | Self::UnknownData(_)
             | Self::SnapshotsFailing { .. }
+            | Self::ReplicasDiffered { .. }
             | Self::RestoreUnfinished { .. }
             | Self::RestoreAbandoned { .. }
             | Self::CopiesJoining { .. }
@@ -593,6 +604,7 @@ impl Reason {
             | Self::KeysFull(unhealthy)
             | Self::UnknownData(unhealthy)
             | Self::SnapshotsFailing { troubled: unhealthy, .. }
+            | Self::ReplicasDiffered { troubled: unhealthy, .. }
             | Self::CopiesMissing { troubled: unhealthy, .. }
             | Self::CopiesJoining { troubled: unhealthy, .. }
             | Self::TablesDamaged { troubled: unhealthy, .. }
@@ -636,6 +648,7 @@ impl Reason {
             Self::WritesMaybeLost { partitions } => vec![("partitions", partitions.len() as u64)],
             Self::TablesDamaged { troubled: unhealthy, .. }
             | Self::SnapshotsFailing { troubled: unhealthy, .. }
+            | Self::ReplicasDiffered { troubled: unhealthy, .. }
             | Self::UnknownData(unhealthy) => {
                 vec![("partitions", unhealthy.partitions)]
             }
@@ -922,6 +935,12 @@ impl fmt::Display for Reason {
             Self::SnapshotsFailing { node, troubled, cause } => write!(
                 f,
                 "{node} can't replace the changes of {} by a state snapshot, so they pile up ({cause}); no data is lost",
+                of(troubled)
+            ),
+            Self::ReplicasDiffered { node, troubled, cause } => write!(
+                f,
+                "{node} has found replicas that differed in {}, and repairs them from the primary; the likely cause is in \
+                 the worker {cause}",
                 of(troubled)
             ),
             Self::UnknownData(one) => write!(

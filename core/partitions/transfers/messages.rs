@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Handover;
 use super::progress::Outgoing;
 use crate::ids::{Generation, NodeName, PartitionId};
+use crate::partitions::anti_entropy::{StateReply, StateRequest};
 use crate::partitions::damage::{LostRows, RowsReply};
 use crate::partitions::identity::LogPosition;
 use crate::partitions::replica_check::{Found, Report};
@@ -71,6 +72,8 @@ pub enum ReplicaRequest {
     /// The reply is
     /// [`ReplicaRequestReply::Damaged`].
     ListDamaged,
+    /// Requests the state of a worker, or its hash. The reply is [`ReplicaRequestReply::WorkerState`].
+    WorkerState(StateRequest),
 }
 
 /// A reply to a [`ReplicaRequest`].
@@ -102,6 +105,8 @@ pub enum ReplicaRequestReply {
     SetAside(Result<(), String>),
     /// The partitions of the damaged replicas.
     Damaged(Vec<PartitionId>),
+    /// The requested facts about the state of a worker.
+    WorkerState(StateReply),
 }
 
 /// The rows of a table that a node need not receive.

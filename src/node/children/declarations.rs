@@ -3,19 +3,16 @@
 mod hashes;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use tumen_actors::crashes::program_id;
+use tumen_actors::crashes::build_id;
 use tumen_core::names::children::jobs::JobForm;
 use tumen_core::names::children::shards;
 use tumen_core::names::{Name, Specification};
-use tumen_core::wire::stable_hash;
 use tumen_core::{Kind, NodeBoot};
 
 use self::hashes::{hash_of, hash_of_set};
@@ -29,11 +26,6 @@ const NAMES_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 
 const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
-
-/// Number of bytes at the start of an executable that contain the linker's build id.
-const HEAD_LEN: usize = 4096;
-/// Type and owner of the ELF note with that id.
-const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
 
 /// A singleton that the cluster should run.
 #[derive(Clone, Debug)]
@@ -233,14 +225,6 @@ impl Declarations {
         }
         self.others.lock().get(boot).cloned()
     }
-}
-
-/// Identifies this executable. Only the linker's id is the same for copies that were installed at different times.
-fn build_id() -> u64 {
-    let mut head = [0; HEAD_LEN];
-    let read = std::env::current_exe().and_then(File::open).and_then(|mut file| file.read_exact(&mut head));
-    let has_id = read.is_ok() && head.windows(BUILD_ID_NOTE.len()).any(|bytes| bytes == BUILD_ID_NOTE);
-    if has_id { stable_hash(&head) } else { program_id() }
 }
 
 /// Rejects a name that the builder uses twice.

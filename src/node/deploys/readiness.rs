@@ -9,6 +9,7 @@ use tumen_actors::node::{NotReady, Uninformed};
 use tumen_core::cluster::placement::coordinator::CreatePolicy;
 use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addresses};
 
+use super::read_only_workers::read_only_worker;
 use super::rollout_blockers::{Rollout, failing_worker};
 use crate::config::Config;
 use crate::error::{Error, Result};
@@ -133,6 +134,9 @@ impl Readiness {
 
         if !probe.tried_actors {
             return None;
+        }
+        if let Some(reason) = read_only_worker(self.cluster.runtime()) {
+            return Some(reason);
         }
         let obstacle = self.rollout.obstacle()?;
         (probe.all_replicas || obstacle.is_of_release).then_some(obstacle.text)

@@ -1,16 +1,16 @@
-//! Reports the partitions in which a condition holds that only their primary knows. Each condition has a topic.
+//! Reports the partitions in which a condition holds that only their primary or one replica knows. Each condition has a topic.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::health::{Reason, Troubled};
-use tumen_core::ids::PartitionId;
+use tumen_core::ids::{NodeBoot, NodeName, PartitionId};
 
 use super::{PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
 use crate::node::health::retained_report::RetainedReport;
-use crate::replication::ReplicaTable;
+use crate::replication::{ReplicaTable, Replication};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -32,6 +32,46 @@ pub(super) fn all(hub: &Hub) -> Vec<Condition> {
     ]
 }
 
+/// The reports about a problem that any replica can have.
+pub(super) struct ReplicaProblem {
+    topic: &'static str,
+    /// Returns this node's partitions that have it, with the cause for the first one.
+    find: fn(&Replication) -> Option<(Troubled, String)>,
+    reason: fn(NodeName, Troubled, String) -> Reason,
+    retained: RetainedReport<Option<(Troubled, String)>>,
+}
+
+pub(super) fn replica_problems(hub: &Hub) -> [ReplicaProblem; 2] {
+    let problem = |topic, find, reason| ReplicaProblem {
+        topic,
+        find,
+        reason,
+        retained: RetainedReport::new(hub, topic),
+    };
+    [
+        problem(
+            "snapshots",
+            |it| it.replicas().snapshot_problems(),
+            |node, troubled, cause| Reason::SnapshotsFailing { node, troubled, cause },
+        ),
+        problem(
+            "differences",
+            |it| it.anti_entropy().differences(),
+            |node, troubled, cause| Reason::ReplicasDiffered { node, troubled, cause },
+        ),
+    ]
+}
+
+/// The reports that a replicated worker would reject every change.
+pub(super) fn read_only_reports(hub: &Hub) -> RetainedReport<bool> {
+    RetainedReport::new(hub, "read-only")
+}
+
+/// Returns the nodes that have published such a report.
+pub(crate) fn nodes_with_read_only_workers(hub: &Hub) -> Vec<NodeBoot> {
+    read_only_reports(hub).collect(|_| true).map(|(boot, _)| boot).collect()
+}
+
 impl PartitionReports {
     /// Reports this node's partitions, and requests a health check when the reports of all nodes change.
     pub(crate) async fn follow_conditions(self: Arc<Self>) {
@@ -45,8 +85,13 @@ impl PartitionReports {
                     tracing::warn!(%error, topic = condition.topic, "report about partitions not published");
                 }
             }
-            if let Err(error) = self.snapshots.publish(self.replication.replicas().snapshot_problems()) {
-                tracing::warn!(%error, "report about state snapshots not published");
+            for problem in &self.replica_problems {
+                if let Err(error) = problem.retained.publish((problem.find)(&self.replication)) {
+                    tracing::warn!(%error, topic = problem.topic, "report about replicas not published");
+                }
+            }
+            if let Err(error) = self.read_only.publish(self.replication.write_obstacle().is_some()) {
+                tracing::warn!(%error, "report about read-only workers not published");
             }
 
             let reasons = self.conditions();
@@ -62,17 +107,17 @@ impl PartitionReports {
         self.conditions
             .iter()
             .filter_map(|condition| self.affected_by(condition).map(condition.reason))
-            .chain(self.failing_snapshots())
+            .chain(self.replica_problems.iter().filter_map(|problem| self.first_report(problem)))
             .collect()
     }
 
-    /// Returns the report of the first member whose replicas get no state snapshots. Usually all have the same cause.
-    fn failing_snapshots(&self) -> Option<Reason> {
+    /// Returns the report of the first member that has the problem. Usually all have the same cause.
+    fn first_report(&self, problem: &ReplicaProblem) -> Option<Reason> {
         let snapshot = self.view.snapshots.newest()?;
-        let reports = collect_or_warn(&self.snapshots, |boot| snapshot.names(boot));
+        let reports = collect_or_warn(&problem.retained, |boot| snapshot.names(boot));
         reports.into_iter().find_map(|(boot, report)| {
             let (troubled, cause) = report?;
-            Some(Reason::SnapshotsFailing { node: boot.node, troubled, cause })
+            Some((problem.reason)(boot.node, troubled, cause))
         })
     }
 

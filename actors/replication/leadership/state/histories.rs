@@ -46,6 +46,13 @@ impl Histories {
         self.checked_len += len;
     }
 
+    /// Lets a worker's history begin with this state, if the history is kept.
+    pub(super) fn replace(&mut self, index: usize, data: &KindData) {
+        if let Some(Some(history)) = self.of_kinds.get_mut(index) {
+            *history = data.clone();
+        }
+    }
+
     fn get(&self, index: usize) -> Option<&KindData> {
         self.of_kinds.get(index)?.as_ref()
     }
@@ -101,28 +108,28 @@ impl ReplicatedState {
 
     /// Returns what a state snapshot has of one worker: its present state, or else its history.
     pub(super) fn write_worker(&mut self, index: usize) -> Result<KindData, StateError> {
-        let machine = &self.state_machines[index];
-        let data = match machine.replay() {
-            // Leaving these changes out would lose their effect for all nodes.
-            Some((state, changes)) => {
-                let mut data = KindData::of(state.clone());
-                changes.iter().for_each(|change| data.push(change));
-                data
-            }
-            None => match machine.write_state() {
-                Ok(state) => KindData::of(state),
-                Err(err @ MachineError::NoReadBack(_)) => self.history_after(index, &err)?,
-                Err(err) => return Err(StateError::Unwritable(self.describe(index, &err))),
-            },
-        };
-
+        let data = self.data_of(index)?;
         if self.state_machines[index].may_become_unreadable() {
             self.histories.count(data.len());
         }
-        if let Some(Some(history)) = self.histories.of_kinds.get_mut(index) {
-            *history = data.clone();
-        }
+        self.histories.replace(index, &data);
         Ok(data)
+    }
+
+    pub(super) fn data_of(&mut self, index: usize) -> Result<KindData, StateError> {
+        let machine = &self.state_machines[index];
+        // Leaving these changes out would lose their effect for all nodes.
+        if let Some((state, changes)) = machine.replay() {
+            let mut data = KindData::of(state.clone());
+            changes.iter().for_each(|change| data.push(change));
+            return Ok(data);
+        }
+
+        match machine.write_state() {
+            Ok(state) => Ok(KindData::of(state)),
+            Err(err @ MachineError::NoReadBack(_)) => self.history_after(index, &err),
+            Err(err) => Err(StateError::Unwritable(self.describe(index, &err))),
+        }
     }
 
     /// Creates a worker with the same state that can run ahead of this one.

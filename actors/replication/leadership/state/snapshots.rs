@@ -19,8 +19,8 @@ use crate::replication::state_parts::{StateImage, StateParts};
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WithData {
     All,
-    /// Omits the data that the workers only keep for another version.
-    Known,
+    /// The application's workers have only their hashes, which don't depend on the order of a map.
+    Hashes,
 }
 
 /// The rows of the table that a snapshot has.
@@ -38,9 +38,9 @@ impl ReplicatedState {
         self.checking(|state| state.serialise(WithData::All, rows))
     }
 
-    /// As [`Self::snapshot`], without the data that the workers only keep for another version.
+    /// As [`Self::snapshot`], with hashes in place of the states of the application's workers.
     pub(crate) fn snapshot_for_comparison(&mut self, rows: WithRows) -> Result<StateParts, StateError> {
-        self.serialise(WithData::Known, rows)
+        self.serialise(WithData::Hashes, rows)
     }
 
     fn serialise(&mut self, with_data: WithData, with_rows: WithRows) -> Result<StateParts, StateError> {
@@ -75,12 +75,12 @@ impl ReplicatedState {
                 continue;
             }
 
-            let data = match with_data {
-                WithData::All => self.write_worker(index)?,
-                WithData::Known => {
-                    let state = self.state_machines[index].write_known_state();
-                    KindData::of(state.map_err(|err| unwritable(format!("{}: {err}", kind.name)))?)
-                }
+            let data = if with_data == WithData::Hashes && kind.state_type.is_some() {
+                let hash =
+                    self.hash_worker(index).map_err(|err| unwritable(format!("{}: {err}", kind.name)))?;
+                KindData::of(StoredState { format: None, bytes: codec::encode(&hash.value) })
+            } else {
+                self.write_worker(index)?
             };
             if !(data.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
                 kinds.insert(kind.name.clone(), data);

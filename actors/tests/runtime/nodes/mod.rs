@@ -73,6 +73,7 @@ pub fn kinds() -> Kinds {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        state_type: None,
         has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),

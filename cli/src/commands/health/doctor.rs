@@ -152,6 +152,16 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.push(Finding::new("snapshots_failing", format!("Logs grow: {}.", reason.message), advice));
     }
 
+    if let Some(reason) = super::cluster_health::reasons(client, "replicas_differed")?.pop() {
+        let advice = "Change the state only in `apply`, and let `apply` use nothing but the state and the change. Until then, \
+            a failover can change values that clients have read.";
+        found.push(Finding::new(
+            "replicas_differed",
+            format!("Replicas drift apart: {}.", reason.message),
+            advice,
+        ));
+    }
+
     if let Some(reason) = super::cluster_health::reasons(client, "kind_undeclared")?.pop() {
         let advice = "If you renamed the kind, deploy it under its old name. Delete the data only once you no longer \
             need to roll back.";

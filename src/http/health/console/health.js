@@ -62,6 +62,7 @@ const ADVICE = {
   actor_waits_for_node: "Start a node with these labels, or deploy a version that doesn't require them. `tumen actors` lists all waiting actors.",
   actor_crashes_node: "Deploy a fix. `tumen actors restart kind KIND` lets the code run again.",
   kind_undeclared: "Register the kind again to use its data, or delete the data with `tumen kinds delete`.",
+  replicas_differed: "Change the state only in apply, and let apply use nothing but the state and the change.",
   snapshots_failing: "If a field is named, deploy a type that reads what it writes. Otherwise see the node's log.",
   unknown_data: "Deploy a version that can read the data. The log shows which kind of worker has it.",
   replicas_damaged: "Wait: the node repairs the files automatically. Check its disk if damage recurs.",
