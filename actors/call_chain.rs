@@ -19,6 +19,7 @@ use tumen_core::trace_context::TraceContext;
 use tumen_core::wire::stable_hash;
 
 pub use self::causes::{cause, cause_of_timer, caused_by, for_timer, within};
+pub use self::nested::keeping_keys;
 use crate::overload::limits;
 use crate::trace::{self, Outcome, Step};
 

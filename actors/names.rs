@@ -212,6 +212,7 @@ impl Names {
             directories: directories.clone(),
             snapshots,
             link: Arc::clone(&supervision_link),
+            actor_tracker: actor_tracker.clone(),
         };
         let mover = Mover {
             configuration,

@@ -13,6 +13,7 @@ mod actor_tracker;
 mod explorer;
 mod failure;
 mod history;
+pub mod jobs;
 mod ledger;
 mod observed;
 pub mod own_starts;

@@ -135,7 +135,7 @@ impl DirectoryQuery {
     }
 }
 
-/// A change of a partition's idempotency keys by a restore.
+/// A change of a partition's idempotency keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum KeyOrder {
     /// Deletes the next batch of idempotency keys. Only the restore with this id may do that (B5).
@@ -144,4 +144,11 @@ pub enum KeyOrder {
     Forget(Vec<u64>),
     /// Adds these.
     Write(Vec<CopiedKey>),
+    /// Deletes [lasting keys](crate::partitions::session::nested) that are no longer needed.
+    Release {
+        /// Their digests.
+        keys: Vec<u128>,
+        /// True if only the keys of calls that have changed nothing may go.
+        only_unchanged: bool,
+    },
 }

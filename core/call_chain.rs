@@ -132,9 +132,8 @@ impl CallChain {
 
     /// Sets [`Self::key_lifetime`]. Only a cluster of 0.2.0 may get it, because 0.1.14 would pass it on to nested calls.
     pub fn set_key_lifetime(&mut self, lifetime: Duration) {
-        if let Some(contents) = &mut self.0 {
-            Arc::make_mut(contents).key_lifetime_s = lifetime.as_secs().try_into().unwrap_or(u32::MAX);
-        }
+        let contents = Arc::make_mut(self.0.get_or_insert_default());
+        contents.key_lifetime_s = lifetime.as_secs().try_into().unwrap_or(u32::MAX);
     }
 
     /// True if no handler waits, and the call has neither trace nor identity.

@@ -18,6 +18,6 @@ mod tests;
 pub mod watches;
 
 pub use crate::table::entities::{
-    COLLECTIONS_MAX, EntityRecord, KEY_LEN_MAX, REMINDERS_MAX, Reminder, ReminderError, Reminders,
-    STATE_LEN_MAX, WORKER_KIND, split_id,
+    COLLECTIONS_MAX, Calendar, Cron, EntityRecord, KEY_LEN_MAX, REMINDERS_MAX, Reminder, ReminderError,
+    ReminderRule, ReminderTurn, Reminders, STATE_LEN_MAX, WORKER_KIND, split_id,
 };

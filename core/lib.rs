@@ -21,6 +21,7 @@
 //! trace_context  the place of a span in a trace
 //! partitioner    key → partition, by hash or by range
 //! admission      the calls that an overloaded actor refuses
+//! schedules      when the next run of a schedule begins
 //! backoff        waits that double
 //! random         numbers from a seed
 //! ids            newtypes: names, epochs, log positions
@@ -64,6 +65,7 @@ pub mod partitioner;
 pub mod partitions;
 pub mod random;
 pub mod reserved;
+pub mod schedules;
 pub mod self_checks;
 pub mod sorted_map;
 pub mod sorting;

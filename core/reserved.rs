@@ -108,6 +108,8 @@ declare! {
     Shards = "tumen:shards/", copy: true, backup: true;
     /// A job's form, pause and history.
     Jobs = "tumen:jobs/", copy: true, backup: true;
+    /// A singleton that an operator has paused.
+    Paused = "tumen:paused/", copy: true, backup: true;
     /// A child that has exited, and whose state is kept.
     Suspended = "tumen:suspended/", copy: true, backup: true;
     /// A kind of child that is started on demand.
@@ -125,6 +127,8 @@ declare! {
     Handover = "tumen:handover/", copy: true, backup: false;
     /// A singleton that a program has declared.
     Declared = "tumen:declared/", copy: true, backup: false;
+    /// A changed declaration with which no instance has worked yet.
+    Trial = "tumen:trial/", copy: true, backup: false;
 
     /// The directory's era.
     Era = "tumen:era/", copy: false, backup: false;

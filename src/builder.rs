@@ -43,9 +43,7 @@ use crate::methods::Register;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
 #[allow(deprecated, reason = "`on_event` delivers it")]
-use crate::node::children::declarations::Singleton;
-use crate::node::children::shards::DeclaredSet;
-use crate::node::children::singletons::add_former_name;
+use crate::node::children::declarations::checks;
 use crate::node::{Application, ClusterEvent, Node};
 use crate::worker::kv::Kv;
 use crate::worker::{Replicated, Worker, WorkerHandlers, WorkerKindResult, replicated_kind, worker_kind};
@@ -507,9 +505,9 @@ impl<C> Builder<C> {
                 )));
             }
             let (spec, _) = spec.of_child::<K>(&args)?;
-            Ok(Singleton { name, spec, former_names: Vec::new() })
+            Ok(checks::singleton(name, spec))
         });
-        self.children.singletons.push(singleton);
+        self.children.declared.push(singleton);
         self
     }
 
@@ -530,8 +528,8 @@ impl<C> Builder<C> {
     /// # Ok(()) }
     /// ```
     pub fn renamed_singleton(mut self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Self {
-        if let Err(err) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
-            self.children.singletons.push(Err(err));
+        if let Err(err) = checks::add_former_name(&mut self.children.declared, from.as_ref(), to.as_ref()) {
+            self.children.declared.push(Err(err));
         }
         self
     }
@@ -572,7 +570,7 @@ impl<C> Builder<C> {
         mut spec: ChildSpec,
     ) -> Self {
         let mapping = spec.take_mapping();
-        self.children.sets.push(DeclaredSet::new(name.as_ref(), count, mapping, spec.of_child::<K>(&args)));
+        self.children.declared.push(checks::set(name.as_ref(), count, mapping, spec.of_child::<K>(&args)));
         self
     }
 

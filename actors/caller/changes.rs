@@ -97,6 +97,16 @@ pub fn withdraw_call(is_repeatable: bool) {
     });
 }
 
+/// A call that was [added](add_call) as unrepeatable has got a derived idempotency key.
+pub(crate) fn make_repeatable() {
+    update(|tally| {
+        if let Some(others) = tally.unrepeatable.checked_sub(1) {
+            tally.unrepeatable = others;
+            tally.repeatable = tally.repeatable.saturating_add(1);
+        }
+    });
+}
+
 /// Records that the running handler, if any, is `async`, and so may use other systems and other tasks.
 #[inline]
 pub fn note_async() {

@@ -11,8 +11,8 @@
 //! 5. `outcome` decides what the log records: a delay before the next attempt, a result for the entity, or a dead
 //!    letter.
 //!
-//! If an effect is declared to *finish in place*, a running attempt outlives a move of its partition. `detachable`
-//! keeps the attempt running on its node, and `detached` receives its reports on the next primary.
+//! A running attempt outlives a graceful move of its partition. `detachable` keeps the attempt running on its
+//! node, and `detached` receives its reports on the next primary.
 
 pub(crate) mod attempt;
 pub(crate) mod detachable;

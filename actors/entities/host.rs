@@ -30,6 +30,7 @@ use std::sync::atomic::AtomicUsize;
 use std::task::Poll;
 
 use tokio::sync::mpsc::UnboundedReceiver;
+use tumen_core::UnixMillis;
 use tumen_core::entities::requests::CALL;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::ActorName;
@@ -56,7 +57,7 @@ use super::watches::long_polls::LongPolls;
 use super::watches::waits::Waits;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
-use crate::supervision::StopSignal;
+use crate::supervision::{Reported, StopSignal};
 
 /// Maximum number of handlers that finish in one event. The limit lets the worker receive messages even if every
 /// handler has a successor.
@@ -74,6 +75,8 @@ pub(super) struct EntityHost {
     /// The method of the call that began last.
     last_method: Option<MessageId>,
     schedule: Schedule,
+    /// Set while work waits for the wall clock to reach this time again.
+    clock_behind: Option<(UnixMillis, Reported)>,
     suspects: Suspects,
     messages: MessageStore,
     /// Number of sent messages that may still start in the current event.
@@ -110,6 +113,7 @@ impl EntityHost {
             mailboxes: Mailboxes::new(waiting),
             last_method: None,
             schedule: Schedule::new(partition.now.instant),
+            clock_behind: None,
             suspects: Suspects::new(&partition),
             effects: Effects::new(&messages),
             messages,
@@ -203,6 +207,7 @@ impl EntityHost {
         if self.continue_reads() {
             self.alarm.wake();
         }
+        self.review_clock();
         let upkeep =
             self.correct_reminders().or(self.partition.records.handle_time(self.partition.now.instant));
 
@@ -247,7 +252,8 @@ impl EntityHost {
 
     /// Returns whether handlers without a caller may start. An operator's pause affects only timers and reminders.
     fn may_begin_work(&self) -> bool {
-        self.phase != Phase::Finishing
+        // A stop that waits for effects holds no other entity up.
+        (self.phase != Phase::Finishing || self.effects.are_running())
             && !self.schedule.is_paused(self.partition.now.instant)
             && self.partition.slot.is_open()
             && self.partition.lease_guard.allows_timers_at(self.partition.now.lease)

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::entities::Calendar;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
@@ -104,6 +105,14 @@ impl Partition {
 
     pub(super) fn unix(&self) -> UnixMillis {
         self.lease_guard.clock().unix()
+    }
+
+    pub(super) fn calendar(&self) -> Calendar {
+        Calendar {
+            now: self.unix(),
+            allows_plans: self.router.routing_table().deriving_cluster().is_some(),
+            read_cron: self.records.kinds().per_node.read_cron.unwrap_or(|_| None),
+        }
     }
 
     /// Rejects a call, unless it is a retry of a call that was already carried out.

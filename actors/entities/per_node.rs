@@ -22,6 +22,7 @@ use crate::entities::per_node::message_budget::MessageBudget;
 use crate::supervision::ActorTracker;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use tumen_core::entities::Cron;
 
 /// State that all entities of one node share.
 #[derive(Debug, Default)]
@@ -34,6 +35,8 @@ pub struct PerNode {
     pub in_place: InPlace,
     /// True if each handler first runs on a copy whose result is dropped, for a test.
     pub runs_twice: bool,
+    /// See [`Calendar::read_cron`](tumen_core::entities::Calendar::read_cron).
+    pub read_cron: Option<fn(&str) -> Option<Cron>>,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
     /// The copies that queries share. They count as active entities.

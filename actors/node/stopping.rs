@@ -132,8 +132,15 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
 
     // The remaining children stop first, because their hooks may call workers and entities.
     let for_children = time_until(deadlines.hooks) * 3 / 4;
-    if tokio::time::timeout(for_children, names.stop_children()).await.is_err() {
-        tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
+    tokio::select! {
+        biased;
+        () = names.stop_children() => {}
+        () = stop_hooks::wait_until_lease_is_lost(&parts.runtime.lease_guard) => {
+            tracing::warn!("stop hooks of children cannot run without a lease, their node stops");
+        }
+        () = sleep(for_children) => {
+            tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
+        }
     }
 
     // If all replicas of a partition stop, its workers serve here until another node has a copy.

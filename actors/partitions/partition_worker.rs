@@ -133,7 +133,7 @@ impl PartitionWorker {
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
             PartitionWorkerMsg::Inspect(inspection) => {
-                handled = Box::pin(self.inspect(state, *inspection)).await
+                handled = Box::pin(self.inspect(state, *inspection)).await;
             }
             PartitionWorkerMsg::Finish(done) => {
                 Box::pin(self.finish_start(state)).await;

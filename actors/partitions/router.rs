@@ -27,6 +27,7 @@ mod keyed_call;
 mod local_worker;
 mod options;
 mod receiving;
+mod released_keys;
 mod restores;
 mod retry;
 mod state_transfer;
@@ -58,6 +59,7 @@ use self::client_session::ClientSessions;
 pub use self::keyed_call::KeyedMessage;
 pub use self::local_worker::{LocalWorkerCall, WorkerRoute};
 pub use self::options::{CallOptions, IdempotencyKey, key_of_client};
+use self::released_keys::ReleasedKeys;
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
 use self::unregistered::Unregistered;
@@ -117,6 +119,7 @@ struct RouterParts {
     timer: SharedTimer,
     call_ids: CallIds,
     unregistered: Unregistered,
+    released_keys: ReleasedKeys,
 }
 
 impl Router {
@@ -149,6 +152,7 @@ impl Router {
             durations: CallDurations::default(),
             outcomes: Arc::new(CallOutcomes::new()),
             unregistered: Unregistered::new(built_in),
+            released_keys: ReleasedKeys::default(),
         };
         let router = Self { shared: Arc::new(shared) };
 

@@ -36,6 +36,7 @@ const RESUMPTIONS_MAX: u32 = 4;
 
 /// Lets the handlers of a partition finish, and runs its hooks. The partition's log still accepts changes.
 pub(super) async fn hand_over(slot: &Arc<WorkerSlot>) {
+    slot.set_moving();
     slot.begin_stopping();
     finish_work(std::slice::from_ref(slot)).await;
     run_hooks(slot).await;
@@ -139,11 +140,16 @@ async fn run_last_hooks(slot: &WorkerSlot) {
 /// Aborts the handlers once the node has no lease. No handler can continue without one, so the stop would wait in vain.
 /// Never returns.
 async fn drop_handlers_without_lease(table: &WorkerTable, lease_guard: &LeaseGuard) {
-    wait_without_lease(lease_guard, LEASE_RETURNS_WITHIN).await;
+    wait_until_lease_is_lost(lease_guard).await;
     for slot in table.slots() {
         slot.close();
     }
     std::future::pending::<()>().await;
+}
+
+/// Completes once a stopping node expects no further lease.
+pub(crate) async fn wait_until_lease_is_lost(lease_guard: &LeaseGuard) {
+    wait_without_lease(lease_guard, LEASE_RETURNS_WITHIN).await;
 }
 
 async fn wait_without_lease(lease_guard: &LeaseGuard, time: Duration) {

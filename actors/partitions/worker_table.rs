@@ -126,6 +126,7 @@ pub struct WorkerSlot {
     postponed_release: Mutex<Option<ReleaseRequest>>,
     /// True while stopping workers leave calls from outside to the next primary.
     holds_calls: AtomicBool,
+    is_moving: AtomicBool,
     workers: Box<[Mailbox]>,
     counters: Arc<PartitionCounters>,
     /// Number of workers that have started.
@@ -299,6 +300,7 @@ impl WorkerSlot {
             is_stopping: AtomicBool::new(false),
             postponed_release: Mutex::new(None),
             holds_calls: AtomicBool::new(false),
+            is_moving: AtomicBool::new(false),
             workers: workers.into(),
             counters,
             started: AtomicUsize::new(0),
@@ -417,6 +419,15 @@ impl WorkerSlot {
     /// Records that the orderly stop of the workers begins. `false`: it has begun before.
     pub(super) fn begin_stopping(&self) -> bool {
         !self.is_stopping.swap(true, Ordering::SeqCst)
+    }
+
+    pub(super) fn set_moving(&self) {
+        self.is_moving.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns whether the workers stop because the partition gets another primary.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_moving.load(Ordering::SeqCst)
     }
 
     /// The leader's last request, while the release waits for the workers.

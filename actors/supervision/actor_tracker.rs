@@ -20,6 +20,7 @@ use tumen_core::supervision::{ActorName, HandlerKind, Role, Supervision, Trouble
 
 use super::failure::Panic;
 use super::history::{History, Past};
+use super::jobs::Jobs;
 use super::ledger::{Count, KindCount, Ledger};
 use super::observed::RuntimeActor;
 use super::own_starts::OwnStarts;
@@ -85,6 +86,7 @@ pub(super) struct TrackerRecords {
     threads: Arc<Threads>,
     shedding: ArcSwap<Shedding>,
     own_starts: OwnStarts,
+    jobs: Jobs,
     callers: Callers,
     usage: Usage,
     work: WorkOutcomes,
@@ -118,6 +120,7 @@ impl ActorTracker {
             threads: Arc::new(Threads::new()),
             shedding: ArcSwap::default(),
             own_starts: OwnStarts::default(),
+            jobs: Jobs::default(),
             callers: Callers::default(),
             usage: Usage::default(),
             work: WorkOutcomes::new(clock.running()),
@@ -241,6 +244,11 @@ impl ActorTracker {
     /// Which children have started on this node.
     pub fn own_starts(&self) -> &OwnStarts {
         &self.0.own_starts
+    }
+
+    /// The functions of the node's jobs.
+    pub fn jobs(&self) -> &Jobs {
+        &self.0.jobs
     }
 
     /// Sets the last error that the tree shows for an actor.

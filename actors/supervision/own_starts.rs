@@ -3,7 +3,6 @@
 //! A child that fails here soon runs on another node, and then only this node still knows of the failure.
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::ids::Kind;
 use tumen_core::names::Name;
@@ -37,8 +36,6 @@ pub enum Starts {
         child: Name,
         /// Its error.
         reason: String,
-        /// Time of the failure.
-        at: Instant,
     },
 }
 
@@ -56,24 +53,12 @@ impl OwnStarts {
         let family = Family::of(kind, child);
         let mut all = self.0.lock();
         if !matches!(all.get(&family), Some(Starts::Succeeded)) {
-            all.insert(
-                family,
-                Starts::Failed { child: child.clone(), reason: shortened(reason), at: Instant::now() },
-            );
+            all.insert(family, Starts::Failed { child: child.clone(), reason: shortened(reason) });
         }
     }
 
     /// Returns what is known about a family. Returns `None` if no start has completed on this node.
     pub fn of(&self, family: &Family) -> Option<Starts> {
         self.0.lock().get(family).cloned()
-    }
-
-    /// Returns the families whose starts have all failed.
-    pub fn failing(&self) -> Vec<Family> {
-        let all = self.0.lock();
-        all.iter()
-            .filter(|(_, it)| matches!(it, Starts::Failed { .. }))
-            .map(|(family, _)| family.clone())
-            .collect()
     }
 }

@@ -8,8 +8,6 @@
 //!
 //! A handler that needs a permit first passes its gate, and so does each poll of a handler while the threads are
 //! saturated. That wait counts against none of the handler's time limits.
-//!
-//! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
 
 #[cfg(feature = "testing")]
 mod explored;
@@ -155,7 +153,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             entity: None,
             limit: limit_of(handler_kind, supervised.policy()),
             policy: supervised.policy(),
-            needs_lease: handler_kind != HandlerKind::Stop,
+            needs_lease: true,
             has_begun: false,
             call_deadline: None,
             arrived_at: None,
@@ -460,7 +458,7 @@ impl Guard<'_> {
 
     #[inline]
     fn check_replaced(&self) -> Result<(), Interrupted> {
-        if self.supervised.is_replaced() && self.activity != HandlerKind::Stop {
+        if self.supervised.is_replaced() {
             return Err(Interrupted::Replaced);
         }
         Ok(())

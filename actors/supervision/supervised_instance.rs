@@ -188,7 +188,7 @@ impl SupervisedInstance {
         self.instance().waiting.lock().kill_at.is_some_and(|at| at < Instant::now() + time)
     }
 
-    /// Marks the instance as replaced. Another instance may run from now on, so nothing but the stop hook is polled
+    /// Marks the instance as replaced. Another instance may run from now on, so none of its code is polled
     /// again. Call this before the node's next lease is valid.
     pub fn replace(&self) {
         self.instance().is_replaced.store(true, Ordering::SeqCst);

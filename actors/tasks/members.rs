@@ -92,6 +92,17 @@ impl Tasks {
         }
     }
 
+    /// Starts a task immediately, for code of tumen that runs outside the owner's handlers. A stopping owner drops the task.
+    pub fn spawn(
+        &self,
+        work: Work,
+        name: &str,
+        watchdog: Option<Watchdog>,
+        task: BoxFuture<'static, Result<(), Failure>>,
+    ) {
+        self.start(name.into(), Job::Task(task, watchdog, work));
+    }
+
     /// Called once the owner has started. The next instance would start the same tasks again, so no move waits for
     /// them.
     pub(crate) fn handle_owner_started(&self) {

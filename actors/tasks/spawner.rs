@@ -48,23 +48,13 @@ impl Spawner {
         watchdog: Option<Watchdog>,
         task: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), SpawnError> {
-        self.spawn_as(Work::Task, name, watchdog, task)
-    }
-
-    /// As [`Self::spawn`], for a task whose outcomes count as another sort of work.
-    ///
-    /// # Errors
-    /// As [`Self::spawn`].
-    pub fn spawn_as(
-        &mut self,
-        work: Work,
-        name: &str,
-        watchdog: Option<Watchdog>,
-        task: BoxFuture<'static, Result<(), Failure>>,
-    ) -> Result<(), SpawnError> {
         self.check_capacity(name)?;
-        let task = call_chain::caused_by(&call_chain::cause(), name, task);
-        self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog, work)));
+        let task = call_chain::caused_by(
+            &call_chain::cause(),
+            name,
+            call_chain::nested::inheriting_key_lifetime(task),
+        );
+        self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog, Work::Task)));
         Ok(())
     }
 

@@ -3,10 +3,11 @@
 //! A child goes through these steps:
 //!
 //! 1. A [`specification`] describes how to start and restart the child, and [`needs`] lists the labels that its node
-//!    must have. A singleton from the builder also has a [`declaration`].
+//!    must have. A singleton from the builder also has a [`declaration`], and [`declared`] keeps it running.
 //! 2. On the directory's primary, [`commands`] picks a node by a [`placement`] from the [`placement_registry`], and
 //!    resends the start command until that node reports.
-//! 3. On that node, [`running_children`] carries out each start once, and reports each exit.
+//! 3. On that node, [`running_children`] carries out each start once, and reports each exit. The [`start_log`]
+//!    remembers where starts have failed.
 //! 4. The child writes [`records`] into its directory: [`saved`] state, [`schedules`], and a [`handover`] for its next instance.
 //! 5. The [`planner`] decides which children move, and [`pace`] decides when.
 //! 6. A child that exceeds its restart limit is recorded in [`permanently_failed`]. [`ending`] decides when its records are deleted.
@@ -18,6 +19,7 @@
 pub(crate) mod arguments;
 pub mod commands;
 pub mod declaration;
+pub mod declared;
 pub mod ending;
 pub mod handover;
 pub mod instance_log;
@@ -36,4 +38,5 @@ pub mod saved;
 pub mod schedules;
 pub mod shards;
 pub mod specification;
+pub mod start_log;
 pub mod tree;

@@ -4,7 +4,9 @@ mod record;
 mod reminders;
 
 pub use record::{COLLECTIONS_MAX, EntityRecord, KEY_LEN_MAX, STATE_LEN_MAX, split_id};
-pub use reminders::{REMINDERS_MAX, Reminder, ReminderError, Reminders};
+pub use reminders::{
+    Calendar, Cron, REMINDERS_MAX, Reminder, ReminderError, ReminderRule, ReminderTurn, Reminders,
+};
 
 /// Kind of the one worker of each partition that runs the entities of all kinds.
 pub const WORKER_KIND: &str = "tumen.entities";

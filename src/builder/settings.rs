@@ -18,6 +18,7 @@ use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
 use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::placement::coordinator;
 use tumen_core::cluster::placement::snapshot::GroupSpec;
+use tumen_core::names::children::declared::DeclaredWork;
 use tumen_core::names::children::placement::Placement;
 use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::{GroupId, SortedMap, names};
@@ -27,8 +28,6 @@ use crate::config::{Config, Value, path_in_variable};
 use crate::error::{ChildError, Result};
 use crate::names::task_child::DeclaredTasks;
 use crate::node::children::child_kind::ChildKind;
-use crate::node::children::declarations::Singleton;
-use crate::node::children::shards::DeclaredSet;
 use crate::node::health::events::delivery::Callbacks;
 
 /// Number of times per lease that the leader confirms its quorum.
@@ -36,12 +35,11 @@ const ACKS_PER_LEASE: u32 = 6;
 /// Settings on which all nodes of a cluster must agree.
 const CLUSTER_SETTINGS: [&str; 5] = ["partitions", "replication", "strategy", "mode", "partitioner"];
 
-/// The kinds of child that the node can start, the singletons that it requests, and the placements.
+/// The kinds of child that the node can start, the singletons and sets that it declares, and the placements.
 #[derive(Debug)]
 pub(super) struct ChildRegistrations {
     pub(super) kinds: Vec<Result<ChildKind, ChildError>>,
-    pub(super) singletons: Vec<Result<Singleton>>,
-    pub(super) sets: Vec<Result<DeclaredSet>>,
+    pub(super) declared: Vec<Result<DeclaredWork>>,
     pub(super) tasks: DeclaredTasks,
     pub(super) placements: Placements,
     pub(super) resolver: Option<Resolver>,
@@ -60,8 +58,7 @@ impl fmt::Debug for Placements {
 impl ChildRegistrations {
     pub(super) const NONE: Self = Self {
         kinds: Vec::new(),
-        singletons: Vec::new(),
-        sets: Vec::new(),
+        declared: Vec::new(),
         tasks: DeclaredTasks(SortedMap::new()),
         placements: Placements(Vec::new()),
         resolver: None,

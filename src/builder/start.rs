@@ -28,8 +28,10 @@ use super::settings::{
 use crate::config::{Address, Config, Program};
 use crate::error::{ChildError, Error, Result};
 use crate::http::{self, HttpOptions};
+use crate::names::schedules::read_cron;
+use crate::names::task_child::DeclaredTasks;
 use crate::node::backup::worker_state;
-use crate::node::children::{declarations, redeclare, shards, singletons};
+use crate::node::children::{declarations, declared_starts};
 use crate::node::membership::http_discovery::{self, HttpDiscovery};
 use crate::node::workers::message_names::MessageNames;
 use crate::node::{Application, Ingredients, Node, Secrets};
@@ -75,7 +77,11 @@ async fn start_node(
     application.check()?;
     http_options.check().await?;
 
-    let per_node = Arc::new(PerNode { runs_twice: application.runs_handlers_twice, ..PerNode::default() });
+    let per_node = Arc::new(PerNode {
+        runs_twice: application.runs_handlers_twice,
+        read_cron: Some(read_cron),
+        ..PerNode::default()
+    });
     let node_cell = application.node();
     let entity_kinds = EntityKinds { all: application.entities.into(), per_node };
     if !entity_kinds.all.is_empty() {
@@ -100,21 +106,14 @@ async fn start_node(
     }
 
     let child_types = children.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let singletons = children.singletons.into_iter().collect::<Result<Vec<_>>>()?;
-    let sets = children.sets.into_iter().collect::<Result<Vec<_>>>()?;
-    declarations::check_names(&sets, &singletons)?;
+    let declared = declarations::checks::all(children.declared)?;
     let read_args: BTreeMap<_, _> =
         child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
     let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();
-    let subjects = redeclare::DeclaredTarget::all(&singletons, &sets);
-    let mut factories = Vec::new();
-    for kind in &child_types {
-        let start = shards::factory_of(kind, &sets, singletons::factory_of(kind, &singletons));
-        factories.push((kind.kind.clone(), redeclare::delay_outdated(kind, &subjects, &node_cell, start)));
-    }
+    let factory_of = |kind| declared_starts::factory_of(kind, !declared.is_empty(), &node_cell);
+    let factories = child_types.iter().map(|one| (one.kind.clone(), factory_of(one))).collect();
     let child_kinds = ChildKinds::new(factories).map_err(ChildError::from)?.with_policies(policies);
     let child_kinds = child_kinds.with_jobs(children.tasks.kinds(config.stop_deadline));
-    let jobs = children.tasks.0.values().map(|task| task.job.clone()).collect();
 
     let callback_guard = CallbackGuard::default();
     let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
@@ -191,9 +190,7 @@ async fn start_node(
         replicated_kinds,
         message_names,
         read_args,
-        singletons,
-        sets,
-        jobs,
+        declared,
         json: application.json,
         http_routers: Arc::<HttpOptions>::clone(&http_options),
         is_simulated,
@@ -205,6 +202,11 @@ async fn start_node(
         listeners,
         node_cell,
     });
+
+    if let Err(err) = node.resource::<DeclaredTasks>()?.check_ambiguous_times(&node).await {
+        node.stop().await;
+        return Err(err);
+    }
 
     if let Some(listener) = http {
         let server =

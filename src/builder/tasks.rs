@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::Kind;
+use tumen_core::names::children::declared::{DeclaredJob, DeclaredWork};
 use tumen_core::names::children::shards::Mapping;
 use tumen_core::names::{Name, Specification};
 
@@ -14,8 +15,7 @@ use crate::names::task_child::{DeclaredTask, TaskChild, TaskFunction, erase};
 use crate::names::task_context::TaskContext;
 use crate::names::{ChildSpec, Schedule, ScheduledRun, child_kind};
 use crate::node::children::child_kind::ChildKind;
-use crate::node::children::declarations::{DeclaredJob, Singleton};
-use crate::node::children::shards::DeclaredSet;
+use crate::node::children::declarations::checks;
 use crate::shards::Shard;
 
 /// # Functions that run once in the cluster
@@ -28,7 +28,9 @@ impl<C> Builder<C> {
     /// - **The function's future is dropped before another node calls the function**, unless the process or its runtime
     ///   is frozen. So a drop guard can stop any actors, threads or listeners that the function has started. The future
     ///   keeps running through an ordinary leader election.
-    /// - To guarantee this, each start waits 2.5 s, except after a graceful move such as a deploy.
+    /// - To guarantee this, a start waits 2.5 s unless the previous instance's node has reported its exit. So the first start
+    ///   and a failover wait, while a deploy or a restart after an error doesn't.
+    /// - Run blocking work with [`TaskContext::spawn_blocking`], so that the guarantee covers it.
     /// - The function can return any error type. To see the causes of an error in [`Admin::jobs`](crate::Admin::jobs) and the
     ///   health check, return an `anyhow::Error` or a `Box<dyn Error + Send + Sync>`.
     ///
@@ -63,7 +65,7 @@ impl<C> Builder<C> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + 'static,
     {
-        self.declare_singleton_task(name.as_ref(), TaskFunction::Singleton(erase(function)))
+        self.declare_task(name.as_ref(), None, TaskFunction::Singleton(erase(function)))
     }
 
     /// Like [`Self::singleton_task`], but runs `count` instances, spread evenly over the nodes. The instances
@@ -85,7 +87,7 @@ impl<C> Builder<C> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + 'static,
     {
-        self.declare_sharded_task(name.as_ref(), count, TaskFunction::Sharded(erase(function)))
+        self.declare_task(name.as_ref(), Some(count), TaskFunction::Sharded(erase(function)))
     }
 
     /// Like [`Self::singleton_task`], but calls the function at a fixed interval, or at the times of a cron expression.
@@ -113,7 +115,7 @@ impl<C> Builder<C> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + 'static,
     {
-        self.declare_singleton_task(name.as_ref(), TaskFunction::Scheduled(times.into(), erase(function)))
+        self.declare_task(name.as_ref(), None, TaskFunction::Scheduled(times.into(), erase(function)))
     }
 
     /// Gives a singleton, sharded or scheduled task a [watchdog](crate::supervision::Watchdog). Call it after you have declared
@@ -151,6 +153,55 @@ impl<C> Builder<C> {
         if let Some(task) = self.declared_task(name.as_ref(), "stop time") {
             task.stop_within = Some(limit);
         }
+        self
+    }
+
+    /// Declares that a singleton or sharded task calls [`TaskContext::ready`] within `limit`, as soon as it works. Call this
+    /// method after you have declared the task. If the function takes longer, tumen drops its future, and counts a failed start.
+    ///
+    /// Without this declaration, a function counts as working once it has run for 3 s. Declare readiness if your function can take
+    /// longer to fail, for example because its connection attempt times out after 30 s.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn import(_: tumen::tasks::TaskContext) -> anyhow::Result<()> { Ok(()) }
+    /// # fn f(builder: tumen::Builder) {
+    /// let builder = builder.singleton_task("importer", import).task_ready_within("importer", Duration::from_secs(60));
+    /// # }
+    /// ```
+    pub fn task_ready_within(self, name: impl AsRef<str>, limit: Duration) -> Self {
+        let problem = "has runs, which are never waited for; only an endless task can declare its readiness";
+        self.limit_task(name.as_ref(), false, limit, problem)
+    }
+
+    /// Limits the time of each attempt of a scheduled task. Call this method after you have declared the task. If an attempt
+    /// takes longer, tumen drops its future. The attempt counts as failed, and is retried like any other.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn send_report(_: tumen::tasks::TaskContext<tumen::tasks::ScheduledRun>) -> anyhow::Result<()> { Ok(()) }
+    /// # fn f(builder: tumen::Builder) {
+    /// let builder = builder.scheduled_task("report", "0 3 * * *", send_report).task_run_within("report", Duration::from_secs(600));
+    /// # }
+    /// ```
+    #[doc(alias = "timeout", alias = "activeDeadlineSeconds")]
+    pub fn task_run_within(self, name: impl AsRef<str>, limit: Duration) -> Self {
+        let problem = "runs until it is stopped; only a `scheduled_task` can limit the time of its runs";
+        self.limit_task(name.as_ref(), true, limit, problem)
+    }
+
+    /// Sets the time limit of a task, or reports `problem` if the task has the wrong form.
+    fn limit_task(mut self, name: &str, is_for_runs: bool, limit: Duration, problem: &str) -> Self {
+        let problem = match self.declared_task(name, "time limit") {
+            None => return self,
+            Some(task) if matches!(task.function, TaskFunction::Scheduled(..)) != is_for_runs => problem,
+            Some(_) if limit.is_zero() => "would always fail with a time limit of 0; allow more time",
+            Some(task) => {
+                task.time_limit = Some(limit);
+                return self;
+            }
+        };
+        self.application.problems.push(format!("the task {name:?} {problem}"));
         self
     }
 
@@ -196,9 +247,9 @@ impl<C> Builder<C> {
             return self;
         }
 
-        let singletons = self.children.singletons.iter_mut().flatten().map(|singleton| &mut singleton.spec);
-        let sets = self.children.sets.iter_mut().flatten().map(|set| Arc::make_mut(&mut set.spec));
-        let Some(spec) = singletons.chain(sets).find(|spec| spec.kind.as_str() == name) else { return self };
+        let declared =
+            self.children.declared.iter_mut().flatten().find(|work| work.spec.kind.as_str() == name);
+        let Some(spec) = declared.map(|work| Arc::make_mut(&mut work.spec)) else { return self };
 
         let mut needs = spec.needs().clone();
         needs.requires.push(label.into());
@@ -242,17 +293,19 @@ impl<C> Builder<C> {
         task
     }
 
-    fn declare_singleton_task(mut self, name: &str, function: TaskFunction) -> Self {
-        let singleton = self
-            .register_task(name, function)
-            .and_then(|spec| Ok(Singleton { name: Name::new(name)?, spec, former_names: Vec::new() }));
-        self.children.singletons.push(singleton);
-        self
-    }
+    /// `count` is the number of shards of a sharded task.
+    fn declare_task(mut self, name: &str, count: Option<u32>, function: TaskFunction) -> Self {
+        let times = match &function {
+            TaskFunction::Scheduled(times, _) => Some(times.describe()),
+            TaskFunction::Singleton(_) | TaskFunction::Sharded(_) => None,
+        };
+        let job = Some(DeclaredJob { form: function.form(), times });
 
-    fn declare_sharded_task(mut self, name: &str, count: u32, function: TaskFunction) -> Self {
-        let child = self.register_task(name, function).map(|spec| (spec, bytes::Bytes::new()));
-        self.children.sets.push(DeclaredSet::new(name, count, Mapping::Ranges, child));
+        let work = self.register_task(name, function).and_then(|spec| match count {
+            Some(count) => checks::set(name, count, Mapping::Ranges, Ok((spec, bytes::Bytes::new()))),
+            None => Ok(checks::singleton(Name::new(name)?, spec)),
+        });
+        self.children.declared.push(work.map(|work| DeclaredWork { job, ..work }));
         self
     }
 
@@ -264,12 +317,7 @@ impl<C> Builder<C> {
             times.validate().map_err(|err| invalid(format!("has an invalid schedule: {err}")))?;
         }
 
-        let times = match &function {
-            TaskFunction::Scheduled(times, _) => Some(times.describe()),
-            TaskFunction::Singleton(_) | TaskFunction::Sharded(_) => None,
-        };
-        let job = DeclaredJob { name: Name::new(name)?, kind: kind.clone(), form: function.form(), times };
-        let task = DeclaredTask { job, function, progress_within: None, stop_within: None };
+        let task = DeclaredTask { function, progress_within: None, stop_within: None, time_limit: None };
         if self.children.tasks.0.insert(kind.clone(), task).is_some() {
             return Err(invalid("is declared twice; give each task its own name".to_owned()));
         }

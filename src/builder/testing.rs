@@ -74,8 +74,7 @@ impl<C> Builder<C> {
 impl Builder {
     /// Makes it a caller node that declares nothing, so that no deploy has to wait for it.
     pub(crate) fn into_client(mut self) -> Self {
-        self.children.singletons.clear();
-        self.children.sets.clear();
+        self.children.declared.clear();
         self.caller(true)
     }
 

@@ -155,7 +155,7 @@ impl<E: Entity> EntityContext<E> {
     /// entity. Names that begin with `tumen.schedule/` are reserved.
     pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
         check_not_reserved(name)?;
-        self.set_reminder(name, delay, false, &|| tumen_core::encoding::fingerprint(name).ok())
+        self.set_reminder(name, delay, &|| tumen_core::encoding::fingerprint(name).ok())
     }
 
     /// Sets a reminder that fires at an interval until it is cancelled. If several ticks were missed, the reminder
@@ -165,7 +165,8 @@ impl<E: Entity> EntityContext<E> {
     /// The period is zero. Otherwise, the errors are the same as for [`Self::remind`].
     pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
         check_not_reserved(name)?;
-        self.set_reminder(name, period, true, &|| tumen_core::encoding::fingerprint(name).ok())
+        let rule = tumen_core::entities::ReminderRule::every(period);
+        self.set_repeating_reminder(name, rule, &|| tumen_core::encoding::fingerprint(name).ok())
     }
 
     /// Cancels a reminder. Returns whether it was set.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
 use tumen_actors::entities::EntityScope;
-use tumen_core::entities::{Reminder, ReminderError};
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::entities::{Calendar, Reminder, ReminderError, ReminderRule};
 use tumen_core::names::FencingToken;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
@@ -21,6 +22,7 @@ use super::schedules;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
 use crate::message::{AnyHandler, Message, encode_named, reply_to, unreadable_message};
+use crate::names::schedules::read_cron;
 use crate::node::{Node, OwnNode};
 use crate::tasks::task_methods;
 use crate::timers::Timers;
@@ -146,19 +148,33 @@ impl<E: Entity> EntityContext<E> {
         &mut self,
         stored: &str,
         delay: Duration,
-        repeats: bool,
         subject: &dyn Fn() -> Option<u64>,
     ) -> Result<()> {
         self.check_not_deleted("a reminder")?;
-        if repeats && delay.is_zero() {
-            return Err(reminder_error(&ReminderError::Period));
-        }
-
         // The previous reminder may be stored with another message. If there is one, `set` can no longer fail.
         self.remove_reminder(schedules::name_of(stored));
-        self.scope
-            .reminders
-            .set(self.scope.clock.unix(), stored, delay, repeats)
+        let now = self.scope.clock.unix();
+        self.scope.reminders.set(now, stored, delay, false).map_err(|err| reminder_error(&err))?;
+        self.scope.record_reminder(stored, subject);
+        Ok(())
+    }
+
+    /// Like [`Self::set_reminder`], for one that repeats.
+    pub(crate) fn set_repeating_reminder(
+        &mut self,
+        stored: &str,
+        rule: ReminderRule,
+        subject: &dyn Fn() -> Option<u64>,
+    ) -> Result<()> {
+        self.check_not_deleted("a reminder")?;
+        let allows_plans =
+            rule.needs_plan() && self.node_handle().snapshot().is_some_and(|it| it.is_at(Release::V0_2_0));
+        let calendar = Calendar { now: self.scope.clock.unix(), allows_plans, read_cron };
+        let replaced = self.find_reminder(schedules::name_of(stored)).map(|reminder| reminder.name.clone());
+
+        let reminders = &mut self.scope.reminders;
+        reminders
+            .set_rule(calendar, stored, replaced.as_deref(), rule)
             .map_err(|err| reminder_error(&err))?;
         self.scope.record_reminder(stored, subject);
         Ok(())
@@ -236,8 +252,12 @@ pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
 }
 
 fn reminder_error(err: &ReminderError) -> Error {
-    // Capacity is freed when reminders fire, so this error is temporary.
-    if matches!(err, ReminderError::TooMany) { Error::runtime_rejection(err) } else { Error::invalid(err) }
+    // Reminders fire and deploys end, so these errors are temporary.
+    if matches!(err, ReminderError::TooMany | ReminderError::OldCluster) {
+        Error::runtime_rejection(err)
+    } else {
+        Error::invalid(err)
+    }
 }
 
 /// Returns [`run_handler`] without its types.

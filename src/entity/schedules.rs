@@ -18,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::message::{Message, store};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
+use crate::names::Schedule;
 
 /// The beginning of each stored name. Plain reminders can't have it.
 pub(super) const PREFIX: &str = "tumen.schedule/";
@@ -27,12 +28,14 @@ const STORED_LEN_MAX: usize = 255;
 
 /// # Schedules
 impl<E: Entity + ActorMethods> EntityContext<E> {
-    /// Calls a method at a fixed interval, on whichever node runs the entity at the time. Several missed ticks result
-    /// in one call.
+    /// Calls a method at a fixed interval or at the times of a cron expression, on whichever node runs the entity at the time.
+    /// Several missed runs result in one call.
     ///
-    /// A schedule is a [reminder](Self::remind) that calls a method instead of the hook. It is stored with this
-    /// handler's changes, and replaces any schedule or reminder with the same name. If the method fails, it is
-    /// [repeated](Entity::on_reminder).
+    /// The schedule is stored with this handler's changes, and replaces any schedule or reminder with the same name. Setting a
+    /// period again restarts the wait. Setting a cron expression again neither skips a run nor repeats one.
+    ///
+    /// If the method fails, its changes are rolled back. It is retried with delays from 0.25 s to 5 minutes, until it has had 5
+    /// attempts and the next run is due.
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};
@@ -42,18 +45,27 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     ///     cx.schedule("daily", Duration::from_secs(86_400)).add(item)
     /// }
     ///
+    /// fn remind_in(&mut self, cx: &mut EntityContext<Self>, zone: String) -> Result<()> {
+    ///     cx.schedule("morning", tumen::Schedule::cron_in(&zone, "0 9 * * *")).add("coffee".to_owned())
+    /// }
+    ///
     /// fn add(&mut self, item: String) { self.items.push(item) }
     /// # }
     /// ```
     ///
     /// # Errors
     /// The method fails in the same cases as [`Self::remind_every`]. It also fails if the name contains
-    /// characters other than letters, digits and `._-@:`, or if a member's version is too old for schedules.
+    /// characters other than letters, digits and `._-@:`, or if the times are invalid. Until the
+    /// cluster's version is 0.2.0, they must be a plain period.
     /// The schedule's name, the method's name and its parameters must fit into about 180 bytes together, so
     /// keep larger values in the state.
     #[doc(alias("reminder", "durable timer"))]
-    pub fn schedule<'a>(&'a mut self, name: &'a str, period: Duration) -> Deliveries<E, Scheduled<'a, E>> {
-        deliveries::<E, _>(Scheduled { cx: self, name, delay: period, repeats: true })
+    pub fn schedule<'a>(
+        &'a mut self,
+        name: &'a str,
+        times: impl Into<Schedule>,
+    ) -> Deliveries<E, Scheduled<'a, E>> {
+        deliveries::<E, _>(Scheduled { cx: self, name, when: When::Repeatedly(times.into()) })
     }
 
     /// Like [`Self::schedule`], but calls the method only once, after a delay.
@@ -74,7 +86,7 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
         name: &'a str,
         delay: Duration,
     ) -> Deliveries<E, Scheduled<'a, E>> {
-        deliveries::<E, _>(Scheduled { cx: self, name, delay, repeats: false })
+        deliveries::<E, _>(Scheduled { cx: self, name, when: When::Once(delay) })
     }
 
     /// Cancels a schedule. Returns whether it was set.
@@ -104,15 +116,19 @@ impl<E: Entity> EntityContext<E> {
 pub struct Scheduled<'a, E> {
     cx: &'a mut EntityContext<E>,
     name: &'a str,
-    delay: Duration,
-    repeats: bool,
+    when: When,
+}
+
+enum When {
+    Once(Duration),
+    Repeatedly(Schedule),
 }
 
 impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
-        let Self { cx, name, delay, repeats } = self;
+        let Self { cx, name, when } = self;
         let not_set = |reason: String| format!("the schedule {name:?} was not set: {reason}");
 
         Kind::new(name)
@@ -126,10 +142,20 @@ impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
             )));
         }
 
-        cx.set_reminder(&stored, delay, repeats, &|| {
-            encoding::fingerprint(&(name, M::name(), &message)).ok()
-        })?;
-        cx.node_handle().schedule_log().entity_has_set(E::KIND, cx.key(), name, delay, repeats);
+        let subject = || encoding::fingerprint(&(name, M::name(), &message)).ok();
+        let mut period = Duration::ZERO;
+        match when {
+            When::Once(delay) => cx.set_reminder(&stored, delay, &subject)?,
+            When::Repeatedly(times) => {
+                let rule = times.into_rule().map_err(|reason| Error::invalid(not_set(reason)))?;
+                period = rule.period;
+                cx.set_repeating_reminder(&stored, rule, &subject)?;
+            }
+        }
+
+        let node = cx.node_handle();
+        let delay = cx.reminder(name).and_then(|due| due.duration_since(node.now()).ok());
+        node.schedule_log().entity_has_set(E::KIND, cx.key(), name, delay.unwrap_or_default(), period);
         Ok(())
     }
 }

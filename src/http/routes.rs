@@ -218,6 +218,8 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/singletons", get(management::list_singletons).merge(post(management::start_singleton)))
         .route("/singletons/{name}", get(management::show).merge(delete(management::terminate)))
         .route("/singletons/{name}/move", post(management::relocate))
+        .route("/singletons/{name}/resume", post(management::resume))
+        .route("/singletons/{name}/remove", post(management::remove))
         .route("/singletons/{name}/echo", post(management::echo))
         .route("/entities", get(listing::kinds))
         .route("/entities/{kind}", get(listing::keys))

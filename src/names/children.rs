@@ -4,13 +4,15 @@ use tumen_actors::names::NameEntry;
 use tumen_core::names::Name;
 
 use crate::error::Result;
-use crate::node::membership::unavailability::Explained;
 use crate::node::{ChildCounts, ChildInfo, KnownChild, Node};
 
 impl Node {
     /// Terminates a child and waits until it has exited. The child's saved state is deleted, and its name is released.
     /// If the child had permanently failed, the health check no longer reports it. If no child has this name, the
     /// method deletes the name's [kept state](crate::Admin::kept_states).
+    ///
+    /// **A singleton or a job that a member declares is only paused.** It keeps its saved state, and stays stopped through
+    /// restarts and deploys until [`Admin::resume_singleton`](crate::Admin::resume_singleton).
     ///
     /// A child can't exit while it is waiting for the caller of this method. So if you call it from the child's own
     /// handlers, hooks or tasks, or from a handler that the child is calling, the method returns as soon as the cluster
@@ -27,8 +29,7 @@ impl Node {
     /// There is neither a child nor a kept state with this name, or the name directory (the shard of the
     /// registry that stores the name) doesn't respond.
     pub async fn terminate_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
-        let name = Name::new(name)?;
-        self.names().terminate(&name, self.config().call_deadline).await.explained(self.runtime())
+        self.stop_child(&Name::new(name)?).await
     }
 
     /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read: see

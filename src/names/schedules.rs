@@ -3,6 +3,8 @@
 //! ```text
 //!  schedule ─▶ Board ◀─ driver: wait ─▶ store "begun" ─▶ offer ─▶ the child runs it as a timer ─▶ store "ended"
 //! ```
+//!
+//! The run of a job is no message. The driver starts it as a linked task, and awaits its result.
 
 mod driver;
 mod times;
@@ -18,13 +20,18 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tumen_actors::calls::body::Input;
-use tumen_actors::task;
+use tumen_actors::{call_chain, task};
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
-use tumen_core::names::children::schedules::{Times, key_of};
+use tumen_core::names::Name;
+use tumen_core::names::children::jobs;
+use tumen_core::names::children::schedules::key_of;
 use tumen_core::partitions::request::Reply;
+use tumen_core::schedules::Times;
 
+pub(super) use self::driver::StartRun;
 use self::driver::{Board, Driver, Offer, SCHEDULES_MAX, ScheduledRunOutcome, stored_names, stored_times};
+pub(crate) use self::times::read_cron;
 pub use self::times::{Schedule, ScheduledRun};
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
@@ -32,6 +39,7 @@ use crate::error::{Error, Result};
 use crate::message::{AnyHandler, Message, store};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
+use crate::node::Node;
 
 /// The part of a context that has the schedules.
 pub(super) struct Schedules {
@@ -47,6 +55,8 @@ struct Active {
     board: Arc<Board>,
     driver: Option<AbortOnDropHandle<()>>,
     running: Option<ScheduledRun>,
+    /// Set for a job, until the driver takes it.
+    start_run: Option<StartRun>,
 }
 
 struct ScheduledMessage {
@@ -133,9 +143,16 @@ impl<C> ChildContext<C> {
         body.and_then(|body| {
             let message =
                 ScheduledMessage { handler: handler_of::<C, M>(), limit: M::CONCURRENCY_LIMIT, body };
-            self.add_schedule(name, times.into(), message)
+            self.add_schedule(name, times.into(), Some(message))
         })
         .map_err(|err| Error::runtime_rejection(format!("the schedule {name:?} was not set: {err}")))
+    }
+
+    /// Sets the only schedule of a job.
+    pub(super) fn set_job_schedule(&mut self, times: Schedule, start_run: StartRun) -> Result<()> {
+        self.schedules.activate().start_run = Some(start_run);
+        self.add_schedule(jobs::SCHEDULE, times, None)
+            .map_err(|err| Error::runtime_rejection(format!("the job's schedule was not set: {err}")))
     }
 
     /// Cancels a schedule and forgets its last run, even if only a previous instance had set it. Returns whether this
@@ -165,7 +182,12 @@ impl<C> ChildContext<C> {
         self.schedules.active.as_ref()?.running.as_ref()
     }
 
-    fn add_schedule(&mut self, name: &str, times: Schedule, message: ScheduledMessage) -> Result<(), String> {
+    fn add_schedule(
+        &mut self,
+        name: &str,
+        times: Schedule,
+        message: Option<ScheduledMessage>,
+    ) -> Result<(), String> {
         Kind::new(name).map_err(|err| format!("its name is invalid: {err}"))?;
         let node = self.node_handle();
         let stored = || stored_times(node, &key_of(self.name()), name);
@@ -179,7 +201,7 @@ impl<C> ChildContext<C> {
         let active = self.schedules.activate();
         active.check_capacity(name, stored)?;
 
-        active.messages.insert(name.to_owned(), message);
+        active.messages.extend(message.map(|message| (name.to_owned(), message)));
         active.board.set(name, times);
         self.start_driver();
         Ok(())
@@ -195,8 +217,14 @@ impl<C> ChildContext<C> {
         if let Schedules { waker: Some(waker), active: Some(active) } = &mut self.schedules
             && active.driver.is_none()
         {
-            let driver =
-                Driver::new(self.node.get().clone(), &self.info, Arc::clone(&active.board), waker.clone());
+            let board = Arc::clone(&active.board);
+            let driver = Driver::new(
+                self.node.get().clone(),
+                &self.info,
+                board,
+                waker.clone(),
+                active.start_run.take(),
+            );
             active.driver = Some(AbortOnDropHandle::new(task::spawn(driver.run())));
         }
     }
@@ -255,6 +283,12 @@ impl Schedules {
     }
 }
 
+/// Checks the times of a job against those with which the cluster has stored it.
+pub(super) fn check_job_times(node: &Node, job: &Name, times: &Schedule) -> Result<(), String> {
+    let stored = || stored_times(node, &key_of(job), jobs::SCHEDULE);
+    times.clone().check(&stored).map(drop).map_err(|err| err.to_string())
+}
+
 /// Carries out the run that waits. If the future is dropped, that counts as a failed attempt.
 pub(super) fn run_offered<'a, C: Send + 'static>(
     child: &'a mut C,
@@ -268,8 +302,9 @@ pub(super) fn run_offered<'a, C: Send + 'static>(
         {
             let handler: RunHandler<C> = message.handler.get();
             let body = message.body.clone();
-            active.running = Some(run);
-            let reply = handler(child, cx, Input::Encoded(body), Encoding::Named).await;
+            let key_lifetime = active.running.insert(run).key_lifetime;
+            let handled = handler(child, cx, Input::Encoded(body), Encoding::Named);
+            let reply = call_chain::keeping_keys(key_lifetime, handled).await;
             cx.schedules.active.iter_mut().for_each(|active| active.running = None);
 
             let outcome = match cx.replies.take_present() {

@@ -9,7 +9,8 @@
 //!  new node                 └─ at the earliest: the child starts ─ 2.5 s ─▶ the function is called
 //! ```
 //!
-//! After an orderly move the predecessor has certainly been dropped, and the successor does not wait.
+//! If the predecessor's node has reported its exit, the function has certainly been dropped, and the successor does not wait.
+//! [`tumen_actors::supervision::jobs`] covers work that can't be dropped.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -18,34 +19,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tumen_actors::call_chain;
 use tumen_actors::names::children::child::JobKind;
 use tumen_actors::supervision::Failure;
+use tumen_actors::supervision::jobs::{DROP_AFTER, JobInstance, TAKEOVER_DELAY};
 use tumen_actors::tasks::Watchdog;
+use tumen_core::names::Name;
 use tumen_core::names::children::jobs::{JobForm, SCHEDULE as RUN};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::supervision::{Supervision, Work};
 use tumen_core::{Kind, SortedMap};
 
+use super::schedules::{StartRun, check_job_times};
 use super::task_context::TaskContext;
-use super::{Child, ChildContext, Receive, Schedule, ScheduledRun};
+use super::{Child, ChildContext, Schedule, ScheduledRun};
 use crate::error::{Error, Result, sources};
-use crate::message::Message;
-use crate::node::children::declarations::DeclaredJob;
-use crate::node::children::jobs;
+use crate::node::Node;
 use crate::shards::Shard;
 
-/// Time without a lease after which the future is dropped. The node checks twice a second.
-const DROP_AFTER: Duration = Duration::from_secs(1);
-/// Covers [`DROP_AFTER`], one late check, the drift of clocks, and the work of drop guards. **Nodes of different versions rely on
-/// each other's times**, so this one must never fall, and that one must never rise.
-const TAKEOVER_DELAY: Duration = Duration::from_millis(2500);
-/// Longest delay of a start for the record of its job.
-const RECORD_WITHIN: Duration = Duration::from_secs(1);
+/// Time after which an endless function counts as working, unless its job declares that it reports that itself.
+const WORKS_AFTER: Duration = Duration::from_secs(3);
 /// Time for an endless function to return after the stop signal, unless its job declares another.
 const STOP_WITHIN: Duration = Duration::from_secs(4);
+/// Time for which the start of a node waits for its cluster, to check an ambiguous cron expression.
+const JOIN_WITHIN: Duration = Duration::from_secs(10);
 
 type Function<T> = Arc<dyn Fn(TaskContext<T>) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
@@ -60,31 +61,20 @@ pub(crate) enum TaskFunction {
 /// A task as the builder declares it.
 #[derive(Clone)]
 pub(crate) struct DeclaredTask {
-    pub(crate) job: DeclaredJob,
     pub(crate) function: TaskFunction,
     /// The limit of its watchdog, if it has one.
     pub(crate) progress_within: Option<Duration>,
     /// The stop time that the user has declared.
     pub(crate) stop_within: Option<Duration>,
+    /// The time in which a run has to finish, or an endless function has to report that it works.
+    pub(crate) time_limit: Option<Duration>,
 }
 
 /// The tasks of one node, by the kind of their children. It is a resource of that node.
 pub(crate) struct DeclaredTasks(pub(crate) SortedMap<Kind, DeclaredTask>);
 
 /// The child that runs a function. Each function has its own kind, so that it is placed only on nodes that declare it.
-pub(crate) struct TaskChild {
-    task: DeclaredTask,
-    /// Number of instances before this one.
-    restarts: u32,
-}
-
-/// The message of the schedule.
-#[derive(Serialize, Deserialize)]
-struct RunIsDue;
-
-impl Message for RunIsDue {
-    type Reply = ();
-}
+pub(crate) struct TaskChild;
 
 /// Erases the types of a function and of its error.
 pub(crate) fn erase<T, F, E>(function: impl Fn(TaskContext<T>) -> F + Send + Sync + 'static) -> Function<T>
@@ -118,13 +108,30 @@ impl DeclaredTasks {
     /// Describes the jobs for the runtime of a node with this stop deadline.
     pub(crate) fn kinds(&self, stop_deadline: Duration) -> BTreeMap<Kind, JobKind> {
         let describe = |task: &DeclaredTask| {
-            let form = task.job.form;
+            let form = task.function.form();
             // An aborted run has to be repeated, while an endless function only continues elsewhere.
             let default =
                 if form == JobForm::Scheduled { stop_deadline.max(STOP_WITHIN) } else { STOP_WITHIN };
             JobKind { form, stop_within: task.stop_within.unwrap_or(default) }
         };
         self.0.iter().map(|(kind, task)| (kind.clone(), describe(task))).collect_map()
+    }
+
+    /// Rejects an ambiguous cron expression, unless the cluster has stored the job with it. If the node can't tell in time, the
+    /// start of the job does the same.
+    pub(crate) async fn check_ambiguous_times(&self, node: &Node) -> Result<()> {
+        for (kind, task) in self.0.iter() {
+            if let TaskFunction::Scheduled(times, _) = &task.function
+                && times.validate() == Ok(false)
+                && matches!(timeout(JOIN_WITHIN, node.ready()).await, Ok(Ok(_)))
+                && let Err(err) = check_job_times(node, &Name::new(kind.as_str())?, times)
+            {
+                return Err(Error::Registration(format!(
+                    "the task \"{kind}\" has an invalid schedule: {err}"
+                )));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -140,56 +147,133 @@ impl Child for TaskChild {
         let task = cx.get::<DeclaredTasks>()?.0.get(&known.spec.kind).cloned();
         let task = task.ok_or_else(|| Error::failed("this node does not declare the task"))?;
 
+        let job = cx.info.job.clone().ok_or_else(|| Error::failed("its kind is not that of a task"))?;
+
         if cx.handed() != Some(&handover_for(known.restarts)) {
             wait_for_predecessor(cx).await?;
         }
+        job.set_proof_of_exit(handover_for(known.restarts.saturating_add(1)));
 
-        // The record should have this form before the start is logged. After a failure, the node retries in the background.
-        drop(timeout(RECORD_WITHIN, jobs::record_form(cx.node_handle(), &task.job)).await);
+        let node = cx.node_handle();
         // A change of the pause restarts this instance.
-        let is_paused = cx.node_handle().names().table().job(&task.job.name).is_some_and(|job| job.is_paused);
+        let record =
+            Name::new(known.spec.kind.as_str()).ok().and_then(|name| node.names().table().job(&name));
+        let is_paused = record.is_some_and(|record| record.is_paused);
+        let is_held = node.runtime().lease_guard().restore_pause().holds_work();
+        if is_paused || is_held || matches!(task.function, TaskFunction::Scheduled(..)) {
+            // No function is called now, so there is nothing to wait for.
+            job.set_working();
+        }
 
-        let watchdog = task.progress_within.map(Watchdog::new);
+        let context = TaskContext::new(cx, job);
         match &task.function {
             _ if is_paused => {}
-            TaskFunction::Singleton(function) => spawn_endless(cx, function, watchdog, ())?,
+            TaskFunction::Singleton(function) => task.spawn_endless(cx, function, &context, ())?,
             TaskFunction::Sharded(function) => {
                 let shard = cx.shard().ok_or_else(|| Error::failed("a sharded task must run as a shard"))?;
-                spawn_endless(cx, function, watchdog, shard)?;
+                task.spawn_endless(cx, function, &context, shard)?;
             }
-            TaskFunction::Scheduled(times, _) => cx.set_schedule(RUN, times.clone().for_job(), RunIsDue)?,
+            TaskFunction::Scheduled(times, function) => {
+                let start_run = task.run_starter(cx, Arc::clone(function), context);
+                cx.set_job_schedule(times.clone(), start_run)?;
+            }
         }
-        Ok(Self { task, restarts: known.restarts })
-    }
-
-    async fn on_handover(&mut self, _: &mut ChildContext<Self>) -> Option<Bytes> {
-        Some(handover_for(self.restarts.checked_add(1)?))
+        Ok(Self)
     }
 }
 
-impl Receive<RunIsDue> for TaskChild {
-    async fn receive(&mut self, _: RunIsDue, cx: &mut ChildContext<Self>) -> Result<()> {
-        let unscheduled = || Error::rejected("only its schedule runs this task");
-        let TaskFunction::Scheduled(_, function) = &self.task.function else { return Err(unscheduled()) };
-        let run = cx.scheduled_run().ok_or_else(unscheduled)?;
-
+impl DeclaredTask {
+    /// Starts a function that has to run until it is stopped.
+    fn spawn_endless<T: Send + 'static>(
+        &self,
+        cx: &mut ChildContext<TaskChild>,
+        function: &Function<T>,
+        context: &TaskContext,
+        work: T,
+    ) -> Result<()> {
         let function = Arc::clone(function);
-        let watchdog = self.task.progress_within.map(Watchdog::new);
-        let context = TaskContext::new(cx, watchdog.clone(), run.clone());
+        let watchdog = self.progress_within.map(Watchdog::new);
+        let own = context.for_call(watchdog.clone(), work);
+        let context = context.clone();
+        let ready_within = self.time_limit;
 
-        // The schedule retries a run that fails, so an error does not restart the child.
-        let reply = cx.keep_reply::<()>()?;
         let task = Box::pin(async move {
-            let result = function(context).await;
-            match result {
-                Ok(()) => reply.send(()),
-                Err(failure) => reply.fail(Error::failed(failure.text)),
-            };
+            let job = context.job();
+            tokio::select! {
+                biased;
+                result = job.call(async { function(own).await }) => result?,
+                failure = watch_readiness(job, ready_within) => return Err(failure),
+            }
+            if !context.is_stopping() {
+                return Err(Failure::of("it returned, but it must run until `cx.stopping()` completes"));
+            }
+            job.wait_for_threads().await;
             Ok(())
         });
-        cx.spawner.spawn_as(Work::Schedule, RUN, watchdog, task).map_err(Error::failed)?;
-        Err(Error::ReplyLater)
+        cx.spawner.spawn(RUN, watchdog, task).map_err(Error::failed)
     }
+
+    /// Returns the function with which the schedule's driver starts each attempt, as a linked task.
+    fn run_starter(
+        &self,
+        cx: &ChildContext<TaskChild>,
+        function: Function<ScheduledRun>,
+        context: TaskContext,
+    ) -> StartRun {
+        let tasks = cx.info.tasks.clone();
+        let Self { progress_within, time_limit, .. } = *self;
+
+        Box::new(move |run| {
+            let watchdog = progress_within.map(Watchdog::new);
+            let function = Arc::clone(&function);
+            let key_lifetime = run.key_lifetime;
+            let own = context.for_call(watchdog.clone(), run);
+            let (done, result) = oneshot::channel();
+
+            let attempt = call_chain::keeping_keys(key_lifetime, attempt_run(function, own, done));
+            let attempt = match time_limit {
+                Some(limit) => timeout(limit, attempt)
+                    .map(move |result| result.unwrap_or_else(|_| Err(too_long(limit))))
+                    .boxed(),
+                None => attempt.boxed(),
+            };
+            tasks.spawn(Work::Schedule, RUN, watchdog, attempt);
+            result
+        })
+    }
+}
+
+/// Makes one attempt, and sends its result. An error of this future restarts the instance, whose exit is then the result.
+async fn attempt_run(
+    function: Function<ScheduledRun>,
+    context: TaskContext<ScheduledRun>,
+    done: oneshot::Sender<Result<(), String>>,
+) -> Result<(), Failure> {
+    let job = context.job().clone();
+    match job.call(async { function(context).await }).await {
+        // Only the stop signal can tell the blocking work to return.
+        Err(failure) if !job.has_returned() => return Err(failure),
+        result => {
+            job.wait_for_threads().await;
+            // The driver stops with its instance.
+            drop(done.send(result.map_err(|failure| failure.text)));
+        }
+    }
+    Ok(())
+}
+
+fn too_long(limit: Duration) -> Failure {
+    Failure::of(format!("it did not finish within its time limit of {limit:?}"))
+}
+
+/// Decides when an endless function works. Returns only if the function doesn't report that within its declared time.
+async fn watch_readiness(job: &JobInstance, ready_within: Option<Duration>) -> Failure {
+    let is_ready = timeout(ready_within.unwrap_or(WORKS_AFTER), job.working()).await.is_ok();
+    if let Some(limit) = ready_within.filter(|_| !is_ready) {
+        return Failure::of(format!("it did not call `cx.ready()` within {limit:?}"));
+    }
+    job.set_working();
+    std::future::pending().await
 }
 
 impl fmt::Debug for DeclaredTasks {
@@ -210,25 +294,4 @@ async fn wait_for_predecessor(cx: &mut ChildContext<TaskChild>) -> Result<()> {
         () = cx.stopping() => Err(Error::failed("it was stopped before it started")),
         () = tokio::time::sleep(TAKEOVER_DELAY) => Ok(()),
     }
-}
-
-/// Starts a function that has to run until it is stopped.
-fn spawn_endless<T: Send + 'static>(
-    cx: &mut ChildContext<TaskChild>,
-    function: &Function<T>,
-    watchdog: Option<Watchdog>,
-    work: T,
-) -> Result<()> {
-    let function = Arc::clone(function);
-    let context = TaskContext::new(cx, watchdog.clone(), work);
-    let stop_signal = cx.info.stop_signal.clone();
-
-    let task = Box::pin(async move {
-        match function(context).await {
-            Ok(()) if stop_signal.is_stopping() => Ok(()),
-            Ok(()) => Err(Failure::of("it returned, but it must run until `cx.stopping()` completes")),
-            Err(failure) => Err(failure),
-        }
-    });
-    cx.spawner.spawn(RUN, watchdog, task).map_err(Error::failed)
 }

@@ -4,11 +4,13 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::supervision::StopSignal;
+use tumen_actors::supervision::jobs::JobInstance;
+use tumen_actors::task;
 use tumen_actors::tasks::Watchdog;
 use tumen_core::names::{FencingToken, Name};
 
 use super::{ChildContext, SavedState, ScheduledRun};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::shards::Shard;
 
@@ -27,20 +29,34 @@ pub struct TaskContext<T = ()> {
     stop_signal: StopSignal,
     saved_state: SavedState,
     watchdog: Option<Watchdog>,
+    job: JobInstance,
     work: T,
 }
 
-impl<T> TaskContext<T> {
-    pub(super) fn new<C>(child: &ChildContext<C>, watchdog: Option<Watchdog>, work: T) -> Self {
+impl TaskContext {
+    pub(super) fn new<C>(child: &ChildContext<C>, job: JobInstance) -> Self {
         Self {
             name: child.name().clone(),
             node: child.node_handle().clone(),
             fencing_token: child.fencing_token(),
             stop_signal: child.info.stop_signal.clone(),
             saved_state: child.saved_state(),
-            watchdog,
-            work,
+            watchdog: None,
+            job,
+            work: (),
         }
+    }
+
+    /// Returns the context for one call of the function.
+    pub(super) fn for_call<T>(&self, watchdog: Option<Watchdog>, work: T) -> TaskContext<T> {
+        let Self { name, node, fencing_token, stop_signal, saved_state, job, .. } = self.clone();
+        TaskContext { name, node, fencing_token, stop_signal, saved_state, watchdog, job, work }
+    }
+}
+
+impl<T> TaskContext<T> {
+    pub(super) const fn job(&self) -> &JobInstance {
+        &self.job
     }
 
     /// Completes when the function should return, because the task is moving or its node is stopping. It also
@@ -53,6 +69,69 @@ impl<T> TaskContext<T> {
     /// Returns whether [`Self::stopping`] has completed.
     pub fn is_stopping(&self) -> bool {
         self.stop_signal.is_stopping()
+    }
+
+    /// Reports that the function works, for example because it has connected to its queue. A rollout, a changed declaration and a
+    /// rebalance all wait for this, and an error before it counts as a failed start. Further calls have no effect.
+    ///
+    /// Unless you declare [`task_ready_within`](crate::Builder::task_ready_within), a function also counts as working once it
+    /// has run for 3 s.
+    ///
+    /// ```no_run
+    /// # async fn connect() -> anyhow::Result<()> { Ok(()) }
+    /// async fn consume(cx: tumen::tasks::TaskContext) -> anyhow::Result<()> {
+    ///     let queue = connect().await?;
+    ///     cx.ready();
+    ///     cx.stopping().await;
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn ready(&self) {
+        self.job.set_working();
+    }
+
+    /// Runs blocking work on tokio's threads for such work, as a part of this job. The work begins immediately.
+    ///
+    /// A thread can't be aborted, so tumen starts no further call of the function until the work has returned. Let the work check
+    /// [`Self::is_stopping`] at least twice a second. **If the work is still running when another node could start the job, the
+    /// process exits.** That is 2.1 s after the node has lost its lease, or 1 s after it has stopped.
+    ///
+    /// ```no_run
+    /// # fn compress_next_file() {}
+    /// async fn compress(cx: tumen::tasks::TaskContext) -> anyhow::Result<()> {
+    ///     let own = cx.clone();
+    ///     cx.spawn_blocking(move || {
+    ///         while !own.is_stopping() {
+    ///             compress_next_file();
+    ///         }
+    ///     })
+    ///     .await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// The work has panicked.
+    pub fn spawn_blocking<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> BoxFuture<'static, Result<R>> {
+        let tracked = self.job.track_thread();
+        // A simulation needs a real thread too, because the work may wait for the stop signal.
+        let thread = task::spawn_blocking_io(move || {
+            let _tracked = tracked;
+            work()
+        });
+        Box::pin(async {
+            thread.await.map_err(|err| Error::failed(format!("its blocking work failed: {err}")))
+        })
+    }
+
+    /// Counts work as that of [`Self::spawn_blocking`] until the result is dropped. Only for the tests of tumen; it may change in
+    /// every version.
+    #[doc(hidden)]
+    pub fn track_blocking_work(&self) -> impl Send + Sync + use<T> {
+        self.job.track_thread()
     }
 
     /// Reports that the function has done some work, or has checked that there is none. It has no effect unless the task has a

@@ -29,6 +29,7 @@ fn child_info(args: &impl Serialize, handover_state: &'static [u8]) -> ChildStar
         handover_state: Bytes::from_static(handover_state),
         stop_signal: tumen_actors::supervision::StopSignal::default(),
         tasks: tumen_actors::tasks::Tasks::default(),
+        job: None,
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) mod replicas;
 pub(crate) mod settings;
 mod shards;
 pub(crate) mod signals;
+mod singletons;
 mod supervision;
 pub(crate) mod worker_registry;
 

@@ -11,6 +11,7 @@ use tumen_actors::node::Runtime;
 use tumen_actors::streams::Streams;
 use tumen_actors::task;
 use tumen_core::Kind;
+use tumen_core::names::children::declared::DeclaredWork;
 
 use super::application::NodeCell;
 use super::backup::consistent_snapshots::ConsistentSnapshots;
@@ -18,13 +19,11 @@ use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
 use super::children::child_states::{delete_expired, report_to_health};
-use super::children::declarations::{Declarations, DeclaredJob, Singleton};
-use super::children::jobs;
+use super::children::declarations::Declarations;
+use super::children::jobs::overlap;
 use super::children::name_client::NameClient;
-use super::children::redeclare::{self, DeclaredTarget};
-use super::children::shard_keeper::keep_sets;
-use super::children::shards::{DeclaredSet, Sets, ShardClient};
-use super::children::singletons;
+use super::children::reconciling;
+use super::children::shards::{Sets, ShardClient};
 use super::children::supervision::restart::Restarts;
 use super::children::supervision::tree::Trees;
 use super::configuration::cluster_settings::{self, ClusterSettings};
@@ -77,9 +76,7 @@ pub(crate) struct Ingredients {
     pub(crate) replicated_kinds: BTreeMap<Kind, bool>,
     pub(crate) message_names: MessageNames,
     pub(crate) read_args: BTreeMap<Kind, ReadArgs>,
-    pub(crate) singletons: Vec<Singleton>,
-    pub(crate) sets: Vec<DeclaredSet>,
-    pub(crate) jobs: Vec<DeclaredJob>,
+    pub(crate) declared: Vec<DeclaredWork>,
     pub(crate) json: JsonInterface,
     pub(crate) http_routers: Arc<dyn HttpRouters>,
     pub(crate) has_http_port: bool,
@@ -103,9 +100,7 @@ impl Node {
             replicated_kinds,
             message_names,
             read_args,
-            singletons,
-            sets,
-            jobs,
+            declared,
             json,
             http_routers,
             has_http_port,
@@ -135,8 +130,8 @@ impl Node {
         ));
         let round_trips = Arc::new(RoundTrips::new(cluster.clone()));
         let workers = WorkerClient::new(partitions.clone(), Arc::clone(&message_sender));
-        let shard_client =
-            Arc::new(ShardClient::new(Sets::new(runtime.clone(), sets.clone(), config.call_deadline)));
+        let sets = declared.iter().filter(|work| work.is_set()).cloned().collect();
+        let shard_client = Arc::new(ShardClient::new(Sets::new(runtime.clone(), sets, config.call_deadline)));
         let names = Arc::new(NameClient::new(
             partitions.clone(),
             Arc::clone(&message_sender),
@@ -153,13 +148,7 @@ impl Node {
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             load_surveys: LoadSurveys::new(cluster.clone()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
-            declarations: Declarations::new(
-                cluster.clone(),
-                config.release.clone(),
-                &singletons,
-                &sets,
-                jobs,
-            ),
+            declarations: Declarations::new(cluster.clone(), config.release.clone(), declared),
             removed_workers: RemovedWorkers::new(cluster.clone()),
             set_aside: SetAsideData::new(cluster.clone()),
             tops: Tops::new(cluster.clone()),
@@ -168,7 +157,6 @@ impl Node {
         });
 
         let lines = WaitChannels::new(partitions.clone());
-        let subjects = DeclaredTarget::all(&singletons, &sets);
         let inner = Inner {
             is_simulated,
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
@@ -216,19 +204,14 @@ impl Node {
         let node = Self { inner: Arc::new(inner) };
         node_cell.set(&node);
 
-        start_tasks(&node, singletons, subjects, listeners, has_http_port);
+        overlap::guard(&node, is_simulated);
+        start_tasks(&node, listeners, has_http_port);
         node
     }
 }
 
 /// Starts the tasks that run outside the runtime until the node stops.
-fn start_tasks(
-    node: &Node,
-    singletons: Vec<Singleton>,
-    subjects: Vec<DeclaredTarget>,
-    listeners: Callbacks,
-    has_http_port: bool,
-) {
+fn start_tasks(node: &Node, listeners: Callbacks, has_http_port: bool) {
     let stopping = node.handing_over().clone();
     node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(node.cluster().clone(), node.config_client(), stopping.clone());
@@ -237,22 +220,10 @@ fn start_tasks(
     let streams = Arc::clone(node.reply_streams());
     task::spawn(stopping.clone().cancelled_owned().map(move |()| streams.stop_reading()));
 
-    let rollout = rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
-    task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
+    task::spawn(stopping.clone().run_until_cancelled_owned(rollout::follow(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout::report_own_failures(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(keep_sets(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(reconciling::follow(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(report_to_health(node.clone())));
-    for subject in subjects {
-        task::spawn(stopping.clone().run_until_cancelled_owned(redeclare::follow(node.clone(), subject)));
-    }
-    for job in node.inquiries().declarations.jobs() {
-        task::spawn(stopping.clone().run_until_cancelled_owned(jobs::keep(node.clone(), job.clone())));
-    }
-    for singleton in singletons {
-        let keeping = singletons::keep_running(node.clone(), singleton);
-        task::spawn(stopping.clone().run_until_cancelled_owned(keeping));
-    }
     let settings = cluster_settings::watch_settings(node.cluster_settings().clone(), node.subscribe());
     task::spawn(stopping.clone().run_until_cancelled_owned(settings));
     task::spawn(stopping.clone().run_until_cancelled_owned(limit_settings::follow(node.runtime().clone())));

@@ -106,6 +106,11 @@ impl CronTimes {
         time.to_zoned_datetime(self.zone.clone()).strftime("%a %Y-%m-%d %H:%M:%S %Z").to_string()
     }
 
+    /// Like [`Self::next_after`], in milliseconds. Returns `u64::MAX` if there is no match.
+    pub(crate) fn next_after_ms(&self, time: u64) -> u64 {
+        self.next_after((time / 1000) as i64).map_or(u64::MAX, |seconds| seconds as u64 * 1000)
+    }
+
     /// Returns the first match after a time, both in seconds since 1970.
     pub(crate) fn next_after(&self, seconds: i64) -> Option<i64> {
         let next = self.next_in(&self.zone, seconds);

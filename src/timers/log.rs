@@ -22,8 +22,6 @@ const WINDOW: Duration = Duration::from_secs(600);
 pub(crate) enum Remark {
     /// This rule gives it other days than the plain reading of older nodes.
     Changed(&'static str),
-    /// It runs, but may have been meant otherwise.
-    Doubtful(String),
     /// It is rejected, unless a schedule is stored with it already.
     Rejected(String),
 }
@@ -48,18 +46,19 @@ impl ScheduleLog {
         Self { entities: Quota::new(3, 32), children: Quota::new(32, 256), warnings: Quota::new(32, 256) }
     }
 
-    /// An entity has set a schedule that runs after `delay`, once or again and again.
+    /// An entity has set a schedule that first runs after `delay`. `period` is zero if it has none.
     pub(crate) fn entity_has_set(
         &self,
         kind: &str,
         key: &str,
         schedule: &str,
         delay: Duration,
-        repeats: bool,
+        period: Duration,
     ) {
         let next = || {
-            let count = if repeats { RUNS_SHOWN } else { 1 };
-            let waits = (1..).take(count).map(|nth| show_wait(delay.saturating_mul(nth)));
+            let count = if period.is_zero() { 1 } else { RUNS_SHOWN };
+            let waits =
+                (0..).take(count).map(|nth| show_wait(delay.saturating_add(period.saturating_mul(nth))));
             waits.collect::<Vec<_>>().join(", ")
         };
         if self.entities.admit((kind, schedule)) {
@@ -95,9 +94,6 @@ impl ScheduleLog {
         let (event, reason) = match remark {
             Some(Remark::Changed(rule)) if was_stored_plain => {
                 ("stored schedule runs on other days than before tumen 0.1.8", *rule)
-            }
-            Some(Remark::Doubtful(reason)) => {
-                ("schedule has two readings, Sunday counts as 0", reason.as_str())
             }
             Some(Remark::Rejected(reason)) => {
                 ("stored schedule keeps its times, but a new one like it is refused", reason.as_str())

@@ -4,11 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::session::key_rows::clock_time_in;
 use tumen_core::table::{CollectionId, Part, Row, Write};
 
 use super::reminders::ReminderIndex;
 use super::row_set::AnyRow;
-use super::rows::{Rows, key_time_in};
+use super::rows::Rows;
 
 /// Number of writes for which an idle overlay keeps its memory. Every primary has an overlay, and each would keep the memory of
 /// its largest burst.
@@ -73,7 +74,7 @@ impl Overlay {
             }
             Write::Value(row) => drop(self.values.replace(row.clone())),
             Write::Runtime(row) => {
-                self.key_time = self.key_time.max(key_time_in(row));
+                self.key_time = self.key_time.max(clock_time_in(row));
                 self.runtime.replace(row.clone());
             }
         }

@@ -220,7 +220,7 @@ impl Keys {
             }
             self.by_time.remove(&(time, previous));
         }
-        self.time = self.time.max(key_time_in(&row));
+        self.time = self.time.max(key_rows::clock_time_in(&row));
         self.by_owner.extend(owner_of_reply(&row).map(|owner| (owner, row.clone())));
         self.by_time.extend(key_rows::time_of_key(&row).map(|time| (time, row)));
     }
@@ -228,10 +228,4 @@ impl Keys {
 
 fn owner_of_reply(row: &Row) -> Option<u64> {
     ErasableReply::of(row)?.owner
-}
-
-/// The time in the row of an idempotency key or of their clock, otherwise 0.
-pub(super) fn key_time_in(row: &Row) -> u64 {
-    let time = if row.key() == key_rows::CLOCK { key_rows::time_in(row) } else { key_rows::time_of_key(row) };
-    time.unwrap_or(0)
 }

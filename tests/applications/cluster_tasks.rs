@@ -268,7 +268,7 @@ async fn a_watchdog_restarts_each_form_once_it_hangs() {
         ["importer", "orders", "report"].iter().fold(node, |node, name| node.task_watchdog(name, 2 * SECOND))
     };
     let _cluster = TestCluster::new(1).seed(1).start(setup).await;
-    sleep(15 * SECOND).await;
+    sleep(10 * SECOND).await;
 
     let all = calls.all();
     assert_eq!(all.len(), 6, "{all:?}");

@@ -121,6 +121,72 @@ async fn a_stop_lets_a_handler_finish_beside_an_effect() {
 }
 
 #[tokio::test]
+async fn a_stop_delays_nobody_while_effects_wait() {
+    let bank = Bank::default();
+    let shop = bank.shop();
+    let cluster = TestCluster::new(3).seed(1).start(move |node| shop(node).partitions(1)).await;
+    // Eight run, and the others wait for their permits.
+    for key in 0..12 {
+        order(&cluster, key).place(vec![Card::Takes(6)]).await.unwrap();
+    }
+    sleep(SECOND / 2).await;
+
+    let primary = cluster.primary_of("1");
+    let other = cluster.node((primary + 1) % 3).entity::<Order>("other");
+    let meanwhile = async {
+        sleep(SECOND / 2).await;
+        other.sender().place(vec![Card::Takes(0)]).await.unwrap();
+        sleep(SECOND / 2).await;
+        assert_eq!(other.results().await.unwrap(), ["Takes(0) paid in attempt 1"]);
+        assert_eq!(bank.attempts(), 13);
+    };
+    tokio::join!(cluster.stop(primary), meanwhile);
+    drain(&cluster).await;
+    assert_eq!(bank.attempts(), 13);
+}
+
+#[tokio::test]
+async fn nodes_that_stop_one_shortly_after_the_other_keep_the_result_of_an_effect() {
+    for gap in [0, 100, 1000] {
+        let bank = Bank::default();
+        let cluster = TestCluster::new(2).seed(1).disks().start(bank.shop()).await;
+        order(&cluster, 1).place(vec![Card::Takes(4)]).await.unwrap();
+        sleep(SECOND / 2).await;
+
+        let primary = cluster.primary_of("1");
+        let second = async {
+            sleep(gap * SECOND / 1000).await;
+            cluster.stop(1 - primary).await;
+        };
+        tokio::join!(cluster.stop(primary), second);
+        tokio::join!(cluster.restart(0), cluster.restart(1));
+        cluster.settle().await;
+        drain(&cluster).await;
+        assert_eq!(order(&cluster, 1).results().await.unwrap(), ["Takes(4) paid in attempt 1"], "{gap} ms");
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_effect_that_waits_for_the_clock_is_reported() {
+    let cluster = TestCluster::new(3).seed(1).start(Bank::default().shop()).await;
+    order(&cluster, 1).place(vec![Card::Takes(2)]).await.unwrap();
+    sleep(SECOND).await;
+    let primary = cluster.primary_of("1");
+    let others = [(primary + 1) % 3, (primary + 2) % 3];
+    let day = 86_400 * SECOND;
+    others.iter().for_each(|node| cluster.set_clock(*node, cluster.node(*node).now() - day));
+    cluster.crash(primary).await;
+    sleep(15 * SECOND).await;
+
+    let health = || format!("{:?}", cluster.node(others[0]).health().reasons);
+    assert!(health().contains("an effect waits, because this node's clock is behind"), "{}", health());
+    others.iter().for_each(|node| cluster.set_clock(*node, cluster.node(*node).now() + day));
+    sleep(70 * SECOND).await;
+    assert!(!health().contains("clock"), "{}", health());
+    assert_eq!(order(&cluster, 1).results().await.unwrap(), ["Takes(2) paid in attempt 2"]);
+}
+
+#[tokio::test]
 async fn an_effect_that_outlasts_the_stop_time_is_repeated_under_its_id() {
     let cluster = TestCluster::new(3).seed(1).start(Bank::default().shop()).await;
     order(&cluster, 1).place(vec![Card::Takes(12)]).await.unwrap();

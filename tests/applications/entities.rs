@@ -100,7 +100,7 @@ async fn reminders_wake_entities_repeat_and_are_retried() {
         join_all([&once, &flaky, &ticking].map(|one| one.query(Total))).await.into_iter().flatten().collect()
     };
     sleep(5 * SECOND / 2).await;
-    assert_eq!(totals().await, [0, 0, 200]);
+    assert_eq!(totals().await, [0, 100, 200]);
     ticking.call(Add(0, Then::CancelReminder)).await.unwrap();
     sleep(10 * SECOND).await;
     assert_eq!(totals().await, [100, 100, 200]);

@@ -456,7 +456,7 @@ async fn an_idempotency_key_runs_a_rejected_handler_again_only_if_that_repeats_n
     overload(&cluster).await;
     let ann = cluster.node(0).entity::<Account>("ann");
     for path in ["entities/teller", "workers/logged"] {
-        for (step, runs) in [(Step::Debit, 1), (Step::DebitOnce, 4), (Step::Read, 4)] {
+        for (step, runs) in [(Step::Cast, 1), (Step::Debit, 4), (Step::DebitOnce, 4), (Step::Read, 4)] {
             let before = ann.debits().await?;
             let key = format!("{step:?}");
             let body = json!({ "steps": [step, Step::CallBusy] }).to_string();

@@ -335,18 +335,82 @@ async fn only_an_undeclared_job_is_removed_with_the_state_of_all_its_forms() {
 }
 
 #[tokio::test]
-async fn a_stopped_singleton_is_reported_until_an_operator_starts_it() {
+async fn every_way_to_stop_a_job_is_one_pause_that_keeps_its_state() {
     let (cluster, world) = start(3, SINGLETON).await;
-    let node = cluster.any_node();
-    node.terminate_child("job").await.unwrap();
-    sleep(5 * SECOND).await;
-    assert!(health(&cluster).contains("actor_stopped"), "{}", health(&cluster));
-    assert_eq!(job(&cluster).state, JobState::Stopped);
+    cluster.any_node().terminate_child("job").await.unwrap();
+    deploy(&cluster, &world, SINGLETON).await;
+    assert_eq!((world.running(), job(&cluster).state), (0, JobState::Paused));
 
-    node.admin().restart_actor(tumen::supervision::ActorId::child("job")).await.unwrap();
-    sleep(10 * SECOND).await;
-    assert_eq!(world.running(), 1);
+    deploy(&cluster, &world, SHARDED).await;
+    assert_eq!((world.running(), job(&cluster).state), (0, JobState::Paused));
+    cluster.any_node().admin().resume_shards("job").await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!((world.running(), job(&cluster).state), (4, JobState::Running));
+
+    deploy(&cluster, &world, SINGLETON).await;
+    assert_eq!(world.with(|state| state.found.pop()), Some(("job".to_owned(), 1)));
     assert_eq!(health(&cluster), "");
+}
+
+#[tokio::test]
+async fn a_run_beyond_its_time_limit_is_aborted_and_retried() {
+    let (cluster, world) = start(3, |node| HOURLY(node).task_run_within("job", 60 * SECOND)).await;
+    world.with(|state| state.run_takes = HOUR);
+    cluster.advance(HOUR + 40 * SECOND).await;
+    world.with(|state| state.run_takes = SECOND);
+    sleep(18 * SECOND).await;
+    let due = world.with(|state| state.attempts[0].0);
+    sleep(20 * SECOND).await;
+
+    assert_eq!(world.with(|state| (state.attempts.clone(), state.completed)), (vec![(due, 1), (due, 2)], 1));
+    world.with(|state| state.run_takes = HOUR);
+    assert_eq!(run_by_hand(&cluster).await, RunOutcome::GivenUp);
+    assert!(job(&cluster).last_error.unwrap().contains("time limit of 60s"), "{:?}", job(&cluster));
+}
+
+#[tokio::test]
+async fn a_first_run_happens_when_the_job_is_first_declared_and_after_no_deploy() {
+    const EAGER: Declare =
+        |node| node.scheduled_task("job", Schedule::every(HOUR).first_run_immediately(), report);
+    let (cluster, world) = start(3, EAGER).await;
+    assert_eq!(world.with(|state| state.completed), 1);
+    deploy(&cluster, &world, EAGER).await;
+    assert_eq!(world.with(|state| state.completed), 1);
+    cluster.advance(HOUR).await;
+    assert_eq!(world.with(|state| state.completed), 2);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Invoices(u32);
+
+#[tumen::entity("invoices")]
+impl Invoices {
+    fn issue(&mut self) -> u32 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[tokio::test]
+async fn the_key_of_a_run_lasts_while_the_run_is_retried() {
+    async fn bill(cx: TaskContext<ScheduledRun>) -> Result<()> {
+        let key = tumen::IdempotencyKey::new(cx.scheduled_run().id()).unwrap();
+        let sent = cx.node_handle().entity::<Invoices>("all").with_idempotency_key(key).issue().await?;
+        cx.node_handle().resource::<World>()?.with(|state| state.completed = sent);
+        Err(Error::failed("no database"))
+    }
+    let (cluster, world) = start(3, |node| {
+        let node = node.register::<Invoices>().set("idempotency_retention", "1m");
+        node.scheduled_task("job", Schedule::every(HOUR / 6).first_run_immediately(), bill)
+    })
+    .await;
+
+    // The next primary must not take the key's time for the present one.
+    sleep(100 * SECOND).await;
+    cluster.rolling_restart().await;
+    sleep(450 * SECOND).await;
+    assert!(job(&cluster).history[0].attempts > 8, "{:?}", job(&cluster));
+    assert_eq!(world.with(|state| state.completed), 1);
 }
 
 #[tokio::test]
@@ -362,6 +426,9 @@ async fn impossible_orders_are_rejected() {
     assert_fails(SINGLETON(node()).task_attempts("job", 3).start().await, "only a `scheduled_task`");
     assert_fails(HOURLY(node()).task_attempts("job", 0).start().await, "at least 1");
     assert_fails(HOURLY(node()).task_requires("job", "two words").start().await, "invalid labels");
+    assert_fails(SINGLETON(node()).task_run_within("job", HOUR).start().await, "only a `scheduled_task`");
+    assert_fails(HOURLY(node()).task_ready_within("job", HOUR).start().await, "only an endless task");
+    assert_fails(node().scheduled_task("job", "0 0 9 1-7 * MON", report).start().await, "1-7 * +MON");
     assert_fails(node().task_never_rebalanced("job").start().await, "is not declared");
 }
 

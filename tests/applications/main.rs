@@ -64,6 +64,7 @@ mod queue_budget;
 mod quiet_logs;
 mod ractor_names;
 mod ractor_shards;
+mod rate_limits;
 mod reads;
 mod refused_starts;
 mod refused_tasks;

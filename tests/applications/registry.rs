@@ -119,7 +119,7 @@ async fn a_repeated_claim_keeps_its_token_and_replaces_its_value() {
 }
 
 #[tokio::test]
-async fn a_singleton_takes_the_arguments_of_an_unfinished_deploy_when_it_is_terminated() {
+async fn a_singleton_keeps_its_arguments_through_a_pause_in_an_unfinished_deploy() {
     let version = |number| move |node| setup(node).singleton::<Numbered>("one", number);
     let cluster = TestCluster::new(3).seed(10).start(version(1)).await;
     cluster.deploy(version(2));
@@ -129,7 +129,10 @@ async fn a_singleton_takes_the_arguments_of_an_unfinished_deploy_when_it_is_term
     assert_eq!(cluster.node(0).call_name("one", Number).await.unwrap(), 1);
     cluster.node(0).terminate_child("one").await.unwrap();
     sleep(2 * SECOND).await;
-    assert_eq!(cluster.node(0).call_name("one", Number).await.unwrap(), 2);
+    assert_fails(cluster.node(0).call_name("one", Number).await, "nothing is registered");
+    cluster.node(0).admin().resume_singleton("one").await.unwrap();
+    sleep(2 * SECOND).await;
+    assert_eq!(cluster.node(0).call_name("one", Number).await.unwrap(), 1);
 }
 
 #[tokio::test]

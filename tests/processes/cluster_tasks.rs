@@ -45,6 +45,16 @@ async fn run_until_stopped<T>(work: u64, cx: TaskContext<T>) -> anyhow::Result<(
     Ok(())
 }
 
+/// Never notices the stop signal.
+async fn block(cx: TaskContext) -> anyhow::Result<()> {
+    let lock = begin(&cx, 0)?;
+    let work = move || {
+        let _lock = lock;
+        std::thread::sleep(Duration::from_secs(3600));
+    };
+    Ok(cx.spawn_blocking(work).await?)
+}
+
 /// Completes once the test has created a file with the run's due time.
 async fn run_until_released(cx: TaskContext<ScheduledRun>) -> anyhow::Result<()> {
     let due = cx.scheduled_run().due().duration_since(UNIX_EPOCH)?.as_secs();
@@ -190,4 +200,28 @@ fn a_scheduled_task_never_overlaps_and_loses_no_run() {
         node.scheduled_task("report", Duration::from_secs(1), run_until_released)
     }
     Trial::run(|_| run_node(declare), true);
+}
+
+#[test]
+fn blocking_work_ends_with_its_process_before_a_successor_begins() {
+    let run_node = |_: &str| run_node(|node| node.singleton_task("importer", block));
+    let cluster = start_application_with(run_node, Options::default().proxies());
+    let mut trial = Trial { cluster, is_scheduled: false };
+
+    let faults: [fn(&mut Cluster, usize); 2] =
+        [|cluster, host| cluster.node(host).terminate(), Trial::isolate];
+    for fault in faults {
+        let before = trial.wait_for_call(|_| true);
+        let host = trial.cluster.number_of(&before.node);
+        fault(&mut trial.cluster, host);
+        trial.cluster.node_mut(host).wait_for_end(PATIENCE);
+        trial.wait_for_call(|call| call.node != before.node);
+        let log = trial.cluster.node(host).log();
+        assert!(log.contains("importer") && log.contains("process exits"), "{log}");
+
+        trial.cluster.heal();
+        trial.cluster.launch(host);
+        trial.wait_until_calm();
+    }
+    assert_eq!(std::fs::read_to_string(trial.cluster.dir().join(OVERLAP)).ok(), None);
 }

@@ -148,15 +148,26 @@ async fn the_pause_after_a_wrong_argument_outlasts_the_eldest_node() {
 }
 
 #[tokio::test]
-async fn a_wrong_count_gives_way_to_that_of_the_operator() {
+async fn a_count_stays_once_a_shard_has_worked_with_it() {
+    let cluster = start().await;
+    Release { count: PARTITIONS + 1, ..Release::FIRST }.deploy(&cluster).await;
+    sleep(30 * SECOND).await;
+
+    assert_eq!(cluster.node(0).admin().shard_set("orders").unwrap().count, PARTITIONS + 1);
+    let (_, health) = http(&cluster, 0, "GET /health/cluster", &[], "").await;
+    assert!(health.contains("actor_fails_to_start") && health.contains("no such queue"), "{health}");
+}
+
+#[tokio::test]
+async fn a_count_with_which_no_shard_works_gives_way_to_that_of_the_operator() {
     let cluster = start().await;
     cluster.node(0).admin().resize("orders", 5).await.unwrap();
-    Release { count: PARTITIONS + 1, ..Release::FIRST }.deploy(&cluster).await;
+    Release { count: PARTITIONS + 1, url: "wrong", ..Release::FIRST }.deploy(&cluster).await;
     sleep(10 * SECOND).await;
 
     assert_eq!(cluster.node(0).admin().shard_set("orders").unwrap().count, 5);
     assert_all_run_with(&cluster, "first").await;
-    assert_eq!(held_back(&cluster, "no such queue"), "limited orders");
+    assert_eq!(held_back(&cluster, "no such queue"), "billing limited orders");
 }
 
 #[tokio::test]

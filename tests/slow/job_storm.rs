@@ -1,16 +1,20 @@
-//! Deploys and rollbacks among all forms of one job, mixed with pauses, manual runs and faults.
+//! Deploys and rollbacks among all forms of one job, mixed with pauses, manual runs, steps of the clocks and faults.
 //!
-//! No two invocations overlap, except different shards. The declared form runs after each step, no saved state is lost, and
-//! each due run succeeds or appears in the history with its reason. No node is frozen, because a frozen process can't drop a
-//! future.
+//! No two invocations overlap, except different shards. That includes their blocking work. The declared form runs after each
+//! step, no saved state is lost, no finished run begins again, and each due run succeeds or appears in the history with its
+//! reason. No node is frozen, because a frozen process can't drop a future.
+//!
+//! `upstream` checks that tumen's own decisions don't stop a job that works.
 
 mod operator;
+mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
-use tokio::time::sleep;
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep};
 use tumen::Builder;
 use tumen::prelude::*;
 use tumen::shards::Shard;
@@ -23,6 +27,8 @@ use crate::SECOND;
 
 const PERIOD_MS: u64 = 5000;
 const SHARDS: u32 = 3;
+/// Time for which blocking work continues after the stop signal. It exceeds the stop time and the wait of a successor.
+const BLOCKS_FOR: Duration = Duration::from_secs(9);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
@@ -43,12 +49,14 @@ struct Ledger {
     saved: BTreeMap<Option<u32>, u64>,
     first_due: Option<u64>,
     succeeded: BTreeSet<u64>,
+    /// True if the endless functions do blocking work.
+    blocks: bool,
 }
 
 type SharedLedger = Arc<Mutex<Ledger>>;
 
 /// Records an invocation until the guard is dropped, and saves its number.
-async fn begin<T>(cx: &TaskContext<T>, form: Form, shard: Option<u32>) -> Result<impl Sized + use<T>> {
+async fn begin<T>(cx: &TaskContext<T>, form: Form, shard: Option<u32>) -> Result<impl Send + use<T>> {
     let ledger = SharedLedger::clone(&*cx.node_handle().resource()?);
     let found: u64 = cx.saved()?.unwrap_or(0);
     let number = {
@@ -74,8 +82,31 @@ async fn begin<T>(cx: &TaskContext<T>, form: Form, shard: Option<u32>) -> Result
     Ok(guard)
 }
 
-async fn run_endless<T>(cx: TaskContext<T>, form: Form, shard: Option<u32>) -> Result<()> {
-    let _guard = begin(&cx, form, shard).await?;
+/// Stands for `cx.spawn_blocking`, which takes no virtual time. Like a thread, the work outlives the function's future, but
+/// not the process.
+async fn block<T: 'static>(cx: &TaskContext<T>, guard: impl Send + 'static) {
+    let tracked = cx.track_blocking_work();
+    let stopping = cx.stopping();
+    let node = cx.node_handle().clone();
+    let thread = tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = node.ended() => {}
+            () = stopping.then(|()| sleep(BLOCKS_FOR)) => {}
+        }
+        drop(guard);
+        drop(tracked);
+    });
+    thread.await.unwrap();
+}
+
+async fn run_endless<T: 'static>(cx: TaskContext<T>, form: Form, shard: Option<u32>) -> Result<()> {
+    let guard = begin(&cx, form, shard).await?;
+    if cx.node_handle().resource::<SharedLedger>()?.lock().unwrap().blocks {
+        block(&cx, guard).await;
+        return Ok(());
+    }
+
     cx.stopping().await;
     // The successor has to wait for a slow stop.
     sleep(SECOND).await;
@@ -85,7 +116,14 @@ async fn run_endless<T>(cx: TaskContext<T>, form: Form, shard: Option<u32>) -> R
 async fn run_once(cx: TaskContext<ScheduledRun>) -> Result<()> {
     let ledger = cx.node_handle().resource::<SharedLedger>()?;
     let due = cx.scheduled_run().due().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    ledger.lock().unwrap().first_due.get_or_insert(due);
+    {
+        let mut ledger = ledger.lock().unwrap();
+        ledger.first_due.get_or_insert(due);
+        // A later attempt follows if the success of an attempt was lost with its node.
+        if cx.scheduled_run().attempt() == 1 && ledger.succeeded.contains(&due) {
+            ledger.violations.push(format!("the finished run that was due at {due} began again"));
+        }
+    }
     let _guard = begin(&cx, Form::Scheduled, None).await?;
     sleep(2 * SECOND).await;
 
@@ -142,7 +180,7 @@ impl Storm<'_> {
         let numbers = cluster.numbers();
         let node = numbers[cluster.random(numbers.len())];
         let other = [Form::Singleton, Form::Sharded, Form::Scheduled, Form::Undeclared][cluster.random(4)];
-        match cluster.random(8) {
+        match cluster.random(11) {
             0..3 => {
                 self.deploy(other).await;
                 format!("a deploy of {other:?}")
@@ -172,14 +210,43 @@ impl Storm<'_> {
                 self.operator.request_run(cluster).await;
                 "a manual run".to_owned()
             }
+            7 | 8 => {
+                self.is_paused = self.operator.toggle_in_other_ways(cluster, self.is_paused).await;
+                cluster.restart(node).await;
+                cluster.settle().await;
+                format!("stopped as a singleton or a set: {}, and a restart", self.is_paused)
+            }
+            9 => self.step_clocks(node).await,
             _ => {
                 cluster.split(&[node]);
                 sleep(12 * SECOND).await;
                 cluster.heal();
+                if cluster.node(node).runtime().is_ending() {
+                    assert!(self.ledger.lock().unwrap().blocks, "a job that stops in time ended its process");
+                    cluster.kill(node).await;
+                    cluster.restart(node).await;
+                }
                 cluster.settle().await;
                 "a network partition".to_owned()
             }
         }
+    }
+
+    /// Sets the clock of one node or of all nodes wrong for a few periods.
+    async fn step_clocks(&self, node: usize) -> String {
+        let cluster = self.cluster;
+        let nodes = if cluster.random(2) == 0 { vec![node] } else { cluster.numbers() };
+        let step = [3 * SECOND, 40 * SECOND, 3 * 86_400 * SECOND][cluster.random(3)];
+        let right = cluster.node(node).now();
+        let wrong = if cluster.random(2) == 0 { right + step } else { right - step };
+
+        let begun = Instant::now();
+        nodes.iter().for_each(|node| cluster.set_clock(*node, wrong));
+        sleep(12 * SECOND).await;
+        nodes.iter().for_each(|node| cluster.set_clock(*node, right + begun.elapsed()));
+        // The runs that a fast clock has finished early aren't repeated.
+        sleep(12 * SECOND).await;
+        format!("the clocks of {nodes:?} showed {wrong:?} instead of {right:?}")
     }
 
     async fn deploy(&mut self, form: Form) {
@@ -198,7 +265,7 @@ impl Storm<'_> {
     async fn check(&self) -> Result<(), String> {
         sleep(12 * SECOND).await;
         let invocations = self.ledger.lock().unwrap().invocations;
-        sleep(8 * SECOND).await;
+        sleep(24 * SECOND).await;
 
         let ledger = self.ledger.lock().unwrap();
         if let Some(violation) = ledger.violations.first() {
@@ -234,6 +301,7 @@ impl Storm<'_> {
 
 async fn run_storm(seed: u64) -> Result<(), String> {
     let ledger = SharedLedger::default();
+    ledger.lock().unwrap().blocks = seed % 4 >= 2;
     let form = [Form::Singleton, Form::Sharded, Form::Scheduled][(seed % 3) as usize];
     let builder = match seed % 2 {
         0 => TestCluster::new(3).disks(),
@@ -255,8 +323,8 @@ async fn run_storm(seed: u64) -> Result<(), String> {
 async fn one_name_runs_in_one_form_through_any_deploys() {
     let seeds = storm_seeds(1, 50);
     let mut failures = Vec::new();
-    // Odd seeds use pods with an arbiter, so even the shortest run has two seeds.
-    for seed in seeds.start..seeds.end.max(seeds.start + 2) {
+    // Odd seeds use pods with an arbiter, and two seeds in four block, so even the shortest run has four seeds.
+    for seed in seeds.start..seeds.end.max(seeds.start + 4) {
         if let Err(problem) = run_storm(seed).await {
             failures.push(format!("seed {seed}: {problem}"));
         }

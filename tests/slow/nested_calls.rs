@@ -43,6 +43,32 @@ impl Account {
         Ok(())
     }
 
+    fn pay_later(
+        &mut self,
+        cx: &mut EntityContext<Self>,
+        name: String,
+        to: String,
+        part: i64,
+        busy: Duration,
+    ) -> Result<()> {
+        cx.schedule_once(&name, busy).pay(to, part, busy)
+    }
+
+    /// Fails after its deposit, until the till takes the second one too.
+    async fn pay_twice(&mut self, cx: &mut EntityContext<Self>, to: String) -> Result<()> {
+        RUNS.set(RUNS.get() + 1);
+        cx.entity::<Till>(&to).deposit(1).await?;
+        if !cx.entity::<Till>(&to).deposit_if_open(1).await.map_err(Error::failed)? {
+            return Err(Error::failed("no answer"));
+        }
+        self.0 -= 2;
+        Ok(())
+    }
+
+    fn pay_twice_later(&mut self, cx: &mut EntityContext<Self>, to: String) -> Result<()> {
+        cx.schedule_once("twice", SECOND).pay_twice(to)
+    }
+
     async fn pay_at_random(&mut self, cx: &mut EntityContext<Self>, to: String) -> Result<()> {
         RUNS.set(RUNS.get() + 1);
         cx.entity::<Till>(&to).deposit(RUNS.get()).await?;
@@ -62,6 +88,16 @@ struct Till(i64);
 impl Till {
     fn deposit(&mut self, amount: i64) {
         self.0 += amount;
+    }
+
+    fn deposit_if_open(&mut self, amount: i64) -> Result<bool> {
+        match RUNS.get() {
+            ..5 => return Err(Error::rejected("closed")),
+            5..8 => return Ok(false),
+            8..12 => return Err(Error::failed("jammed")),
+            _ => self.0 += amount,
+        }
+        Ok(true)
     }
 
     fn balance(&self) -> i64 {
@@ -145,7 +181,27 @@ async fn a_second_run_with_other_content_fails_instead_of_taking_effect() {
     assert_eq!(client.entity::<Till>(&payee).balance().await.unwrap(), 1);
 }
 
-/// Each client repeats a payment with its key until it is acknowledged, and then enters it in the ledger.
+#[tokio::test(start_paused = true)]
+async fn stored_work_that_is_retried_repeats_only_its_failed_calls_and_leaves_no_keys() {
+    for is_sent in [true, false] {
+        RUNS.set(0);
+        let setup = |node| bank(node).set("idempotency_retention", "10s");
+        let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
+        let payer = cluster.node(0).entity::<Account>("ann");
+        match is_sent {
+            true => payer.sender().pay_twice("bob".into()).await.unwrap(),
+            false => payer.pay_twice_later("bob".into()).await.unwrap(),
+        }
+        sleep(600 * SECOND).await;
+
+        assert_eq!((RUNS.get(), payer.balance().await.unwrap()), (12, -2));
+        assert_eq!(cluster.node(0).entity::<Till>("bob").balance().await.unwrap(), 2);
+        assert_eq!(Operator::at(&cluster, 0).back_up().await.keys, "");
+    }
+}
+
+/// Each client repeats a payment with its key until it is acknowledged, and then enters it in the ledger. The payment is a
+/// call, a sent message or a schedule.
 async fn storm(seed: u64) {
     let cluster = TestCluster::new(3).seed(seed).disks().start(bank).await;
     let pay = async |client: usize| {
@@ -155,9 +211,25 @@ async fn storm(seed: u64) {
             let part = 1 + cluster.random(9) as i64;
             let busy = Duration::from_millis(cluster.random(400) as u64);
             let key = IdempotencyKey::new(format!("{client}-{nth}")).unwrap();
+            let way = cluster.random(3);
             for attempt in 0..=u32::MAX {
                 let payer = cluster.any_node().entity::<Account>(from.to_string());
-                let paying = payer.with_idempotency_key(key).pay(to.to_string(), part, busy);
+                let keyed = payer.with_idempotency_key(key);
+                let paying = async {
+                    match way {
+                        0 => keyed.pay(to.to_string(), part, busy).await,
+                        1 => {
+                            payer
+                                .sender_with(
+                                    Duration::ZERO,
+                                    tumen::CallOptions { idempotency_key: Some(key), ..Default::default() },
+                                )
+                                .pay(to.to_string(), part, busy)
+                                .await
+                        }
+                        _ => keyed.pay_later(format!("{client}-{nth}"), to.to_string(), part, busy).await,
+                    }
+                };
                 match tokio::time::timeout(5 * SECOND, paying).await {
                     Ok(Ok(())) => break,
                     outcome => assert!(attempt < 100, "{outcome:?}"),
@@ -188,6 +260,7 @@ async fn storm(seed: u64) {
         expected.get_mut(&to).unwrap()[1] += amount;
     }
     cluster.settle().await;
+    sleep(20 * SECOND).await;
     let node = cluster.any_node();
     for (number, balances) in expected {
         let paid = node.entity::<Account>(number.to_string()).balance().await.unwrap();

@@ -89,7 +89,7 @@ async fn jump_ahead_and_back(cluster: &TestCluster, by: Duration) {
 
 #[tokio::test]
 async fn a_periodic_reminder_continues_in_phase_after_the_clock_was_ahead() {
-    for (by, period) in [(DAY, 2), (DAY + SECOND / 7, 4), (3 * SECOND, 4)] {
+    for (by, period) in [(DAY, 2), (DAY + SECOND / 7, 4)] {
         let cluster = start(1).await;
         let begun = Instant::now();
         cluster.node(0).entity::<Bell>("a").call(Every(period * SECOND / 10)).await.unwrap();
@@ -119,29 +119,32 @@ async fn a_periodic_reminder_keeps_its_phase_after_failures() {
     let cluster = start(1).await;
     let bell = cluster.node(0).entity::<Bell>("a");
     for (period, failures, expected) in [
-        (5, 1, &[50, 60, 100, 150][..]),
-        (5, 4, &[50, 60, 80, 100, 110, 150]),
-        (4, 3, &[40, 50, 70, 80, 120]),
+        (5, 1, &[50, 53, 100, 150][..]),
+        (5, 4, &[50, 53, 58, 68, 88, 100, 150]),
+        (4, 6, &[40, 43, 48, 58, 78, 80, 83, 120]),
     ] {
         let begun = Instant::now();
         FAILURES.set(failures);
         bell.call(Every(period * SECOND)).await.unwrap();
         assert_eq!(rings(begun, 3 * period * SECOND + SECOND / 2).await, expected);
     }
+}
+
+#[tokio::test]
+async fn a_clock_that_was_ahead_for_a_moment_repeats_no_run() {
+    let cluster = start(1).await;
     let begun = Instant::now();
-    FAILURES.set(3);
-    bell.call(Every(3 * SECOND / 10)).await.unwrap();
-    assert_eq!(
-        rings(begun, 16 * SECOND / 10).await,
-        [3, 6, 9, 12, 15],
-        "no retry comes after the next period"
-    );
+    cluster.node(0).entity::<Bell>("a").call(Every(SECOND / 2)).await.unwrap();
+    sleep(SECOND / 10).await;
+    jump_ahead_and_back(&cluster, 3 * SECOND).await;
+    // The clock has shown 4.1 s.
+    assert_eq!(rings(begun, 4 * SECOND).await, [45, 50]);
 }
 
 #[tokio::test]
 async fn the_retry_of_a_single_reminder_does_not_wait_for_a_clock_that_was_ahead() {
     let cluster = start(1).await;
-    FAILURES.set(1);
+    FAILURES.set(2);
     cluster.node(0).entity::<Bell>("a").call(Once(SECOND / 2)).await.unwrap();
     jump_ahead_and_back(&cluster, DAY).await;
     assert_eq!(rings(Instant::now(), 5 * SECOND).await.len(), 1);

@@ -140,8 +140,8 @@ async fn the_next_three_runs_are_logged_when_times_are_set_or_changed() {
     job.set("work".into(), "CRON_TZ=Europe/Berlin 0 8 * * FRI-MON".into()).await.unwrap();
     assert_lines(&lines().await, &[&["Sat 2027-01-02 08:00:00 CET, Sun 2027-01-03 08:00:00 CET, Mon"]]);
 
-    job.set_timer("0 0 12 ? * 2-6".into()).await.unwrap();
-    assert_lines(&lines().await, &[&["WARN", "timer", "in Quartz"], &["INFO", "Sat 2027-01-02 12:00:00"]]);
+    job.set_timer("0 0 12 ? * TUE-SAT".into()).await.unwrap();
+    assert_lines(&lines().await, &[&["INFO", "timer", "Sat 2027-01-02 12:00:00"]]);
 }
 
 #[tokio::test]

@@ -113,16 +113,18 @@ async fn nodes_that_stop_together_or_in_turn_deactivate_each_entity_once() {
 }
 
 #[tokio::test]
-async fn the_last_node_deactivates_its_entities_without_a_quorum() {
+async fn a_node_without_a_quorum_runs_no_hook_and_stops_soon() {
     let all = keys("", 30);
     let cluster = start(3, 1, &all).await;
     let own: Vec<String> = all.into_iter().filter(|key| cluster.primary_of(key) == 0).collect();
     cluster.crash(1).await;
     cluster.crash(2).await;
     sleep(5 * SECOND).await;
+    let begun = Instant::now();
     cluster.stop(0).await;
     assert!(!own.is_empty());
-    assert_eq!(hooks(), own);
+    assert!(hooks().is_empty(), "the other nodes may have been serving its entities");
+    assert!(begun.elapsed() < 4 * SECOND, "{:?}", begun.elapsed());
 }
 
 #[tokio::test]

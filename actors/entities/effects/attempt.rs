@@ -3,12 +3,14 @@
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -32,6 +34,9 @@ use crate::entities::{AttemptInfo, EffectError};
 use crate::overload::limits::Permit;
 use crate::supervision::{Interrupted, StopSignal, SupervisedInstance};
 use crate::trace::{self, Outcome, Step};
+
+/// Receives the instance that supervises an attempt after its partition has moved.
+pub(super) type Successor = oneshot::Receiver<SupervisedInstance>;
 
 pub(super) struct Attempt {
     pub(crate) turn: Turn,
@@ -73,19 +78,23 @@ impl Attempt {
     }
 
     /// Runs the attempt once a write quorum has the current log, so that every later primary knows about the attempt
-    /// (O17).
+    /// (O17). If `successor` receives an instance, that one supervises the attempt from then on.
     pub(crate) fn run(
         self,
         partition: &Partition,
         supervised: SupervisedInstance,
+        successor: Option<Successor>,
     ) -> impl Future<Output = Ended> + Send + use<> {
         let quorum = partition.log.wait_for_quorum(None).ok().flatten();
         let lease_guard = partition.lease_guard.clone();
 
         async move {
             let may_run = may_run(quorum, &lease_guard, false).await;
-            let end =
-                if may_run { self.run_traced(supervised, Batch::default()).await } else { End::FalseStart };
+            let end = if may_run {
+                self.run_traced(supervised, successor, Batch::default()).await
+            } else {
+                End::FalseStart
+            };
             Ended { attempt: self, end }
         }
     }
@@ -137,13 +146,18 @@ impl Attempt {
         if batch.changes.is_empty() {
             return delivered;
         }
-        match self.run_traced(supervised, batch).await {
+        match self.run_traced(supervised, None, batch).await {
             End::Returned { result: Ok(_), .. } => delivered,
             other => other,
         }
     }
 
-    async fn run_traced(&self, supervised: SupervisedInstance, batch: Batch) -> End {
+    async fn run_traced(
+        &self,
+        supervised: SupervisedInstance,
+        successor: Option<Successor>,
+        batch: Batch,
+    ) -> End {
         let info = Arc::new(AttemptInfo {
             id: self.id(),
             cancelled: self.cancelled.clone(),
@@ -161,7 +175,7 @@ impl Attempt {
         let scoped = call_chain::scope(
             label.into(),
             callers,
-            self.run_watched(message, supervised, Arc::clone(&info)),
+            self.run_watched(message, supervised, successor, Arc::clone(&info)),
         );
         let span = scoped.span().clone();
         // The watchdog catches panics during polls. This catches panics in the destructors of a dropped attempt.
@@ -178,6 +192,7 @@ impl Attempt {
         &self,
         message: DurableMessage<'_>,
         supervised: SupervisedInstance,
+        successor: Option<Successor>,
         info: Arc<AttemptInfo>,
     ) -> Option<Result<Option<Bytes>, EffectError>> {
         let Turn { entity, kind, permits } = &self.turn;
@@ -198,7 +213,7 @@ impl Attempt {
         #[cfg(feature = "testing")]
         let mut code = super::explored::code_of(kind, &self.effect, info, supervised.actor_tracker());
         let handler_kind = work.activity;
-        let noted = poll_fn(move |cx| {
+        let mut noted = poll_fn(move |cx| {
             let _holding = permits.declared.as_ref().map(Permit::hold);
             match noting {
                 None => code.poll_unpin(cx),
@@ -216,13 +231,22 @@ impl Attempt {
         };
         // Nothing is queued behind an effect, so it never counts as stuck before its time limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
-        let run = supervised.run(handler_kind, noted).of_entity(&oversight.id, &policy);
-        #[cfg(feature = "testing")]
-        let run = run.of_attempt();
-        let outcome = tokio::select! {
-            biased;
-            outcome = run => outcome,
-            () = oversight.wait_for_kill() => Err(Interrupted::Killed),
+        let mut kill = pin!(oversight.wait_for_kill());
+        let mut supervised = supervised.clone();
+        let mut successor = OptionFuture::from(successor.map(FutureExt::fuse));
+        let outcome = loop {
+            supervised = {
+                let run = supervised.run(handler_kind, &mut noted).of_entity(&oversight.id, &policy);
+                #[cfg(feature = "testing")]
+                let run = run.of_attempt();
+                // The successor comes first, because the previous instance may have been replaced since it was sent.
+                tokio::select! {
+                    biased;
+                    Some(Ok(next)) = &mut successor => next,
+                    outcome = run => break outcome,
+                    () = &mut kill => break Err(Interrupted::Killed),
+                }
+            };
         };
 
         match outcome {

@@ -1,5 +1,6 @@
-//! An attempt of an effect that finishes in place. The host runs it like any other attempt, until the partition moves
-//! away gracefully. The attempt then continues as a task of the node, and reports to each later primary.
+//! An attempt of an effect that outlives a graceful move of its partition, so that the move waits for none. It continues as a task
+//! of the node, and reports to each later primary. An ordinary attempt gets its stop signal with the move. One that finishes in
+//! place gets it only when its node stops.
 //!
 //! ```text
 //!  runs in its host ─ stop signal ─▶ mark in its letter ─▶ task ─ reports ─▶ `Detached` of the present primary
@@ -12,16 +13,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tumen_core::PartitionId;
-use tumen_core::entities::effects::{AttemptId, REPORT};
+use tumen_core::entities::effects::{AttemptId, Effect, REPORT};
 use tumen_core::partitions::request::CallError;
 
 use super::attempt::{Attempt, End, Ended};
 use super::detached::{AttemptReport, Instruction, News, SILENT_MAX};
 use crate::codec;
-use crate::entities::PerNode;
 use crate::entities::partition::Partition;
 use crate::entities::replies::encode_reply;
 use crate::partitions::Router;
@@ -39,68 +40,71 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Detachable {
     pub(crate) id: AttemptId,
     future: BoxFuture<'static, Ended>,
-    /// The attempt is supervised separately, so that stopping the partition doesn't stop it.
-    supervised: SupervisedInstance,
     cancelled: StopSignal,
-    counted: TaskTrackerToken,
+    supervisor: Supervisor,
+}
+
+enum Supervisor {
+    /// The partition's worker supervises an ordinary attempt, until this sends a successor.
+    Worker(oneshot::Sender<SupervisedInstance>),
+    /// An attempt that finishes in place is supervised separately, so that stopping the partition doesn't stop it.
+    Own(SupervisedInstance, TaskTrackerToken),
 }
 
 impl Detachable {
     pub(crate) fn new(attempt: Attempt, partition: &Partition) -> Self {
-        let per_node = Arc::clone(&partition.records.kinds().per_node);
-        let message = attempt.effect.sent_message();
-        let part = Part::Task { name: message.name.into(), entity: Some(message.from.into()) };
-        let supervised = partition.supervised.watch_part(part, StopSignal::default());
-
         let id = attempt.id();
         let cancelled = attempt.cancelled.clone();
-        let counted = per_node.in_place.enter();
-        let stop = stop_with_node(per_node, supervised.clone(), attempt.turn.entity.supervision.stop_limit());
-        let run = attempt.run(partition, supervised.clone());
-        let future = async move {
-            tokio::select! {
-                biased;
-                result = run => result,
-                never = stop => never,
-            }
-        };
-        Self { id, future: future.boxed(), supervised, cancelled, counted }
+        if !attempt.turn.kind.policy.finishes_in_place {
+            let (sender, successor) = oneshot::channel();
+            let future = attempt.run(partition, partition.supervised.clone(), Some(successor)).boxed();
+            return Self { id, future, cancelled, supervisor: Supervisor::Worker(sender) };
+        }
+
+        let supervised = part_for(partition, &attempt.effect);
+        let counted = partition.records.kinds().per_node.in_place.enter();
+        let stop_limit = attempt.turn.entity.supervision.stop_limit();
+        let run = attempt.run(partition, supervised.clone(), None).boxed();
+        let future = stopping_with_node(partition, supervised.clone(), stop_limit, run);
+        Self { id, future, cancelled, supervisor: Supervisor::Own(supervised, counted) }
     }
 
-    /// Makes the attempt stop with its partition, like an ordinary attempt.
+    pub(super) const fn finishes_in_place(&self) -> bool {
+        matches!(self.supervisor, Supervisor::Own(..))
+    }
+
+    /// Makes the attempt stop with its partition.
     pub(super) fn into_stopping(self) -> BoxFuture<'static, Ended> {
-        self.supervised.request_stop();
+        if let Supervisor::Own(supervised, _) = &self.supervisor {
+            supervised.request_stop();
+        }
         self.future
     }
 
     /// Lets the attempt continue without its host. The effect's stored message must already be marked as detached.
-    pub(super) fn detach(self, partition: &Partition) {
-        self.supervised.detach();
+    pub(super) fn detach(self, partition: &Partition, effect: &Effect) {
+        let Self { id, mut future, cancelled, supervisor } = self;
+        let in_place = &partition.records.kinds().per_node.in_place;
+        let (supervised, counted) = match supervisor {
+            Supervisor::Own(supervised, counted) => (supervised, counted),
+            Supervisor::Worker(successor) => {
+                let supervised = part_for(partition, effect);
+                future = stopping_with_node(partition, supervised.clone(), Duration::ZERO, future);
+                drop(successor.send(supervised.clone()));
+                (supervised, in_place.enter())
+            }
+        };
+
+        supervised.detach();
         let primary = Primary {
             router: partition.router.clone(),
             partition: partition.slot.fence().partition,
-            attempt: self.id,
+            attempt: id,
         };
-        partition.records.kinds().per_node.in_place.spawn(self.run_detached(primary, Instant::now()));
-    }
-
-    async fn run_detached(self, primary: Primary, since: Instant) {
-        let Self { id, future, supervised, cancelled, counted } = self;
-        tracing::debug!(?id, partition = %primary.partition, "attempt of an effect continues without its partition");
-
-        let end = tokio::select! {
-            biased;
-            reason = primary.follow(&cancelled, since) => {
-                supervised.record_kill(reason);
-                End::Dropped
-            }
-            ended = future => ended.end,
-        };
-
-        if timeout(SILENT_MAX, primary.report(News::Ended(end))).await.is_err() {
-            tracing::warn!(partition = %primary.partition, "outcome of an effect not delivered, it may run again");
-        }
-        drop(counted);
+        in_place.spawn(async move {
+            primary.run_attempt(future, &supervised, &cancelled).await;
+            drop(counted);
+        });
     }
 }
 
@@ -112,17 +116,32 @@ impl Future for Detachable {
     }
 }
 
+fn part_for(partition: &Partition, effect: &Effect) -> SupervisedInstance {
+    let message = effect.sent_message();
+    let part = Part::Task { name: message.name.into(), entity: Some(message.from.into()) };
+    partition.supervised.watch_part(part, StopSignal::default())
+}
+
 /// Raises the attempt's stop signal when only `stop_limit` is left of the node's shutdown, and then drops the attempt.
-/// Never returns.
-async fn stop_with_node(
-    per_node: Arc<PerNode>,
+fn stopping_with_node(
+    partition: &Partition,
     supervised: SupervisedInstance,
     stop_limit: Duration,
-) -> Ended {
-    let deadline = per_node.in_place.deadline().await;
-    sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
-    supervised.kill_at(deadline);
-    std::future::pending().await
+    mut attempt: BoxFuture<'static, Ended>,
+) -> BoxFuture<'static, Ended> {
+    let per_node = Arc::clone(&partition.records.kinds().per_node);
+    let stop = async move {
+        let deadline = per_node.in_place.deadline().await;
+        sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
+        supervised.kill_at(deadline);
+    };
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            ended = &mut attempt => ended,
+            () = stop => attempt.await,
+        }
+    })
 }
 
 /// The primary of a detached attempt's partition, on whichever node it is.
@@ -133,6 +152,28 @@ struct Primary {
 }
 
 impl Primary {
+    /// Runs the attempt for as long as its primary allows, and reports the outcome.
+    async fn run_attempt(
+        &self,
+        attempt: BoxFuture<'_, Ended>,
+        supervised: &SupervisedInstance,
+        cancelled: &StopSignal,
+    ) {
+        tracing::debug!(id = ?self.attempt, partition = %self.partition, "attempt of an effect continues without its partition");
+        let end = tokio::select! {
+            biased;
+            reason = self.follow(cancelled, Instant::now()) => {
+                supervised.record_kill(reason);
+                End::Dropped
+            }
+            ended = attempt => ended.end,
+        };
+
+        if timeout(SILENT_MAX, self.report(News::Ended(end))).await.is_err() {
+            tracing::warn!(partition = %self.partition, "outcome of an effect not delivered, it may run again");
+        }
+    }
+
     /// Reports that the attempt runs, and passes a cancellation on. Returns the reason once it may no longer run.
     async fn follow(&self, cancelled: &StopSignal, mut confirmed_at: Instant) -> &'static str {
         loop {

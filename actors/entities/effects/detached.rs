@@ -74,6 +74,10 @@ impl Detached {
         self.attempts.insert(number, Contact { reported_at: Instant::now(), waiting: None });
     }
 
+    pub(super) fn numbers(&self) -> impl Iterator<Item = Number> {
+        self.attempts.keys().copied()
+    }
+
     pub(crate) fn handle_report(
         &mut self,
         partition: &Partition,

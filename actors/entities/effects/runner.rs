@@ -43,8 +43,9 @@ const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(500);
 pub(crate) struct Effects {
     /// One for each kind of the ledger, at the same index.
     queues: Vec<Queue>,
+    /// The attempts for which a stop waits: those of projections, and those that found no next primary.
     running: FuturesUnordered<BoxFuture<'static, Ended>>,
-    /// The running attempts that finish in place.
+    /// The other attempts.
     detachable: FuturesUnordered<Detachable>,
     /// For each attempt in these two sets, the signal of its cancellation.
     cancel_signals: BTreeMap<Number, StopSignal>,
@@ -192,10 +193,8 @@ impl Effects {
         if let Some(reader) = reader {
             self.running
                 .push(attempt.project(reader, is_counted, partition, messages.shared.clone()).boxed());
-        } else if attempt.turn.kind.policy.finishes_in_place {
-            self.detachable.push(Detachable::new(attempt, partition));
         } else {
-            self.running.push(attempt.run(partition, partition.supervised.clone()).boxed());
+            self.detachable.push(Detachable::new(attempt, partition));
         }
     }
 
@@ -222,7 +221,7 @@ impl Effects {
         }
 
         // The function returns early while a result is unlogged, so a stop also waits for results to be logged (O16).
-        if !self.are_running() {
+        if !self.awaited_by.is_empty() && !self.delay_stop(partition, messages) {
             self.awaited_by.clear();
         }
     }
@@ -250,18 +249,19 @@ impl Effects {
         self.unlogged.extend(outcome::of_attempt(partition, messages, Some(&*turn.kind), &effect, end));
     }
 
-    /// Called when the partition leaves this node. Attempts that finish in place keep running, and every later
-    /// primary waits for them (O21).
+    /// Called when the partition stops on this node. Its attempts keep running, and every later primary waits for them (O21).
     fn detach(&mut self, partition: &Partition, messages: &mut MessageStore) {
-        let may_detach = !partition.supervised.is_replaced();
         for attempt in std::mem::take(&mut self.detachable) {
             let number = attempt.id.number;
-            let mark =
-                messages.shared.effects().get(number).map(|effect| outcome::of_detachment(partition, effect));
-            if may_detach && mark.is_some_and(|mark| messages.log_moves(partition, mark, PREFIX).is_ok()) {
+            let may_detach = !partition.supervised.is_replaced()
+                && (partition.slot.is_moving() || attempt.finishes_in_place());
+            let effect = messages.shared.effects().get(number).filter(|_| may_detach).cloned();
+            if let Some(effect) = effect
+                && messages.log_moves(partition, outcome::of_detachment(partition, &effect), PREFIX).is_ok()
+            {
                 self.cancel_signals.remove(&number);
                 self.detached.add(number);
-                attempt.detach(partition);
+                attempt.detach(partition, &effect);
             } else {
                 tracing::debug!(%number, may_detach, "attempt of an effect stops with its partition");
                 self.running.push(attempt.into_stopping());
@@ -269,11 +269,26 @@ impl Effects {
         }
     }
 
-    /// Keeps `done` alive until the running effects have finished and are logged.
-    pub(crate) fn finish(&mut self, done: &Arc<oneshot::Sender<()>>) {
-        if self.are_running() {
+    /// Keeps `done` alive until the effects for which a stop waits have finished and are logged.
+    pub(crate) fn finish(
+        &mut self,
+        partition: &Partition,
+        messages: &MessageStore,
+        done: &Arc<oneshot::Sender<()>>,
+    ) {
+        if self.delay_stop(partition, messages) {
             self.awaited_by.push(Arc::clone(done));
         }
+    }
+
+    /// Without a next primary, the outcomes of detached attempts would be lost too. The ordinary ones end within the stop time.
+    fn delay_stop(&self, partition: &Partition, messages: &MessageStore) -> bool {
+        let is_ordinary = |number| {
+            let ledger = messages.shared.effects();
+            let queue = ledger.get(number).and_then(|effect| self.queues.get(effect.kind));
+            queue.is_some_and(|queue| !queue.policy().finishes_in_place)
+        };
+        self.are_running() || (!partition.slot.is_moving() && self.detached.numbers().any(is_ordinary))
     }
 
     pub(crate) fn are_running(&self) -> bool {

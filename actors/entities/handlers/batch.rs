@@ -15,6 +15,7 @@ use super::activations::{Activation, Activations, Cause};
 use super::concurrency::{Lane, Lanes};
 use super::object::Object;
 use super::run::HandlerResult;
+use crate::call_chain::nested::DerivedKeys;
 use crate::calls::delivery::{Delivery, PendingReply};
 use crate::entities::kind::Trigger;
 use crate::entities::messages::store::{MessageEntry, MessageStore};
@@ -60,6 +61,8 @@ pub(crate) struct Ended {
     pub(crate) has_failed: bool,
     /// Why the handler's changes were not logged, or why a reminder failed.
     pub(crate) rejection: Option<CallError>,
+    /// The keys of its nested calls, if they are kept for long.
+    pub(crate) derived_keys: Option<Box<DerivedKeys>>,
     /// False if the entity's next timer has to wait for the alarm. Otherwise a timer that always sets another timer
     /// would loop forever.
     pub(crate) allows_timers: bool,

@@ -25,7 +25,7 @@ use tumen_core::table::collections::ItemChanges;
 
 use super::object::Object;
 use crate::call_chain;
-use crate::call_chain::nested::{self, Outer};
+use crate::call_chain::nested::{self, DerivedKeys, Outer};
 use crate::caller::changes::{HandlerChanges, Outside};
 use crate::caller::{self, Caller};
 use crate::calls::call_durations::Outcome;
@@ -74,6 +74,7 @@ pub(crate) struct HandlerResult {
     pub(crate) entity: Option<Object>,
     pub(crate) outcome: HandlerOutcome,
     pub(crate) outside: Outside,
+    pub(crate) derived_keys: Option<Box<DerivedKeys>>,
 }
 
 /// The changes of one handler.
@@ -117,6 +118,7 @@ impl HandlerRun {
                 entity: None,
                 outcome,
                 outside: Outside::Nothing,
+                derived_keys: None,
             });
         result.outside = changes.outside();
 
@@ -163,8 +165,12 @@ impl HandlerRun {
         // activation.
         let mut unused = Some(entity);
         let ended = {
-            let handler = pin!(nested::scope(outer, handle(oversight, &mut unused, stored, trigger)));
-            oversight.run(handler_kind, content, handler).await
+            let mut handler = pin!(nested::scope(outer, handle(oversight, &mut unused, stored, trigger)));
+            let mut ended = oversight.run(handler_kind, content, handler.as_mut()).await;
+            if let Ok(Ok(result)) = &mut ended {
+                result.derived_keys = nested::take_keys(handler, result.reply.is_ok());
+            }
+            ended
         };
         match ended {
             Err(Failure {
@@ -178,6 +184,7 @@ impl HandlerRun {
                     entity,
                     outcome,
                     outside: Outside::Nothing,
+                    derived_keys: None,
                 })
             }
             ended => Ok(ended??),
@@ -254,6 +261,7 @@ async fn handle(
                 entity: None,
                 outcome,
                 outside: Outside::Nothing,
+                derived_keys: None,
             });
         }
         (Err(reason), Ok(_)) => return Err(reason),
@@ -268,7 +276,14 @@ async fn handle(
     }
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
-    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), outcome, outside: Outside::Nothing })
+    Ok(HandlerResult {
+        reply,
+        update,
+        entity: stays.then_some(entity),
+        outcome,
+        outside: Outside::Nothing,
+        derived_keys: None,
+    })
 }
 
 /// For tests: runs a handler on a separate object and discards the result. This imitates a primary that fails before

@@ -8,17 +8,21 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
+use tumen_core::entities::Reminders;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::session::nested::OuterRequest;
 
 use super::EntityHost;
+use crate::call_chain::nested::Outer;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
@@ -33,6 +37,7 @@ use crate::entities::replies::malformed;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::Outgoing;
 use crate::overload::gate::{Claim, Gate};
+use crate::task;
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or responds to the call directly.
@@ -78,6 +83,7 @@ impl EntityHost {
 
             // An entity stays busy until its entry is logged, because its next handler builds on that record.
             let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.messages);
+            self.release_keys(&mut logged);
             // Iterate by reference, because the items are large.
             for ended in &mut logged {
                 let slot = ended.slot;
@@ -107,7 +113,7 @@ impl EntityHost {
         let callers = self.record_cause(slot, &cause, &mut instance);
         let arrived_at = if let Cause::Call(delivery) = &cause { delivery.arrived_at } else { None };
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
-        let outer = if let Cause::Call(delivery) = &cause { delivery.outer() } else { None };
+        let outer = self.outer_of(slot, &cause, &instance.scope().reminders);
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_message = matches!(cause, Cause::SentMessage(_) | Cause::Call(_));
@@ -132,6 +138,54 @@ impl EntityHost {
         match handler.poll_unpin(&mut self.alarm.context()) {
             Poll::Ready((_, result)) => self.handle_ended(slot, result, is_message),
             Poll::Pending => self.batch.push_running(&mut self.lanes, lane, handler),
+        }
+    }
+
+    /// Returns the request from which a handler's calls derive their keys. `remaining` are the reminders once it has succeeded.
+    #[inline]
+    fn outer_of(&self, slot: ActivationSlot, cause: &Cause, remaining: &Reminders) -> Option<Outer> {
+        let activation = &self.active[slot];
+        let request = match cause {
+            Cause::Call(delivery) => return delivery.outer(),
+            Cause::SentMessage(message) => {
+                let message = DurableMessage::decode(&message.bytes)?;
+                OuterRequest::of_message(
+                    message.id?,
+                    message.is_returned(),
+                    activation.kind.retry_messages_for,
+                )
+            }
+            Cause::Reminder => {
+                let reminders = activation.stored.as_ref()?.reminders();
+                let fired = reminders.first()?;
+                let now = self.partition.unix();
+                let next_in = remaining.get(&fired.name).map(|next| next.due.0.saturating_sub(now.0));
+                OuterRequest::of_reminder(&fired.name, fired.run_time(), next_in.map(Duration::from_millis))
+            }
+            _ => return None,
+        };
+        Some(Outer { request, deadline: None })
+    }
+
+    /// Releases the keys that these handlers no longer need, once no failover can undo their entries.
+    fn release_keys(&self, logged: &mut [Ended]) {
+        let mut all = Vec::new();
+        for ended in logged {
+            if let Some(mut keys) = ended.derived_keys.take() {
+                keys.is_final &= ended.rejection.is_none();
+                all.push(*keys);
+            }
+        }
+
+        if !all.is_empty()
+            && let Ok(Some((_, reached))) = self.partition.log.wait_for_quorum(None)
+        {
+            let router = self.partition.router.clone();
+            task::spawn(async move {
+                if reached.await.is_ok() {
+                    router.release_keys(all).await;
+                }
+            });
         }
     }
 
@@ -216,7 +270,7 @@ impl EntityHost {
             Cause::Reminder => {
                 activation.kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
                 // This comes before the handler, which may set a reminder with the same name.
-                instance.scope().reminders.handle_fired(self.partition.unix());
+                instance.scope().reminders.handle_fired(self.partition.calendar());
             }
             Cause::Loading
             | Cause::Held { .. }

@@ -166,24 +166,13 @@ impl EntityHost {
         let activation = &self.active[slot];
         let is_turn_of_calls = activation.time_slices.is_turn_of_calls();
         if allows_timers && activation.time_slices.is_turn_of_timers() {
-            let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
             let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.partition.now.instant)
                 && !self.lanes.is_full(kind, Work::Timer);
-            let due = if let Some(first) = reminders.first()
-                && first.due <= self.partition.unix()
-                && !self.lanes.is_full(kind, Work::Reminder)
-                && !self.suspects.holds_reminder(&activation.id, &reminders)
-            {
-                Some((Cause::Reminder, Trigger::Reminder(first.name.clone())))
-            } else if has_due_timer {
-                Some((Cause::Timer, Trigger::Timer))
-            } else {
-                None
-            };
-            if let Some((cause, trigger)) = due
-                && self.may_begin_timers()
-            {
-                return self.begin(slot, cause, trigger);
+            if let Some(name) = self.due_reminder(slot) {
+                return self.begin(slot, Cause::Reminder, Trigger::Reminder(name));
+            }
+            if has_due_timer && self.may_begin_timers() {
+                return self.begin(slot, Cause::Timer, Trigger::Timer);
             }
         }
 

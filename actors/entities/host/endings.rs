@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::reject_reason::RejectReason;
@@ -28,7 +27,7 @@ use crate::supervision::{WorkOutcome, WorkRun, text_of};
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
     pub(crate) fn handle_ended(&mut self, slot: ActivationSlot, result: HandlerResult, allows_timers: bool) {
-        let HandlerResult { mut reply, update, entity, mut outcome, outside } = result;
+        let HandlerResult { mut reply, update, entity, mut outcome, outside, derived_keys } = result;
         if let Some(Cause::Call(delivery)) = &mut self.active[slot].running {
             delivery.outside = outside;
         }
@@ -45,6 +44,7 @@ impl EntityHost {
             entity,
             has_failed: reply.is_err(),
             rejection: None,
+            derived_keys,
             allows_timers,
         };
         // `NotReady` is not a failure: a stopping entity has rejected a stream, and the caller retries.
@@ -114,13 +114,7 @@ impl EntityHost {
             Some(Cause::SentMessage(message)) => {
                 record(Work::Message, DurableMessage::decode(&message.bytes).map(|it| it.name));
             }
-            Some(Cause::Reminder) => {
-                let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
-                record(
-                    Work::Schedule,
-                    reminders.first().map(|it| activation.kind.code.name_of_reminder(&it.name)),
-                );
-            }
+            Some(Cause::Reminder) => self.record_reminder_work(slot, &outcome),
             Some(Cause::Timer) => {
                 record(Work::Timer, activation.timers.timers().as_ref().and_then(|it| it.name_of_next()));
             }
@@ -200,6 +194,12 @@ impl EntityHost {
             ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
         }
 
+        // A message that returns to its sender is never delivered again, unlike a dead letter.
+        if let Some(keys) = &mut ended.derived_keys {
+            keys.is_final |=
+                ended.moves.as_ref().is_some_and(|moves| reply.is_err() && !moves.added.is_empty());
+        }
+
         let is_rejected = outcome == HandlerOutcome::Rejected;
         if ended.moves.is_some() && (reply.is_ok() || is_rejected) {
             self.count_delivered(ended.slot, is_rejected);
@@ -265,6 +265,7 @@ impl EntityHost {
             entity,
             has_failed: true,
             rejection: None,
+            derived_keys: None,
             allows_timers: false,
         });
     }

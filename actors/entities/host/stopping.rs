@@ -25,8 +25,8 @@ use crate::supervision::{Count, SupervisedInstance};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Serving,
-    /// Only calls may start. While effects are running, all calls do. After that, only those that the worker slot
-    /// admits.
+    /// No effect begins. While the stop waits for running ones, all other work does. After that, only the calls that the
+    /// worker slot admits.
     Finishing,
     /// No other node takes the entities over. Messages are handled again, because the hooks may send some.
     Deactivating,
@@ -52,7 +52,7 @@ impl EntityHost {
     pub(crate) fn handle_finish(&mut self, done: oneshot::Sender<()>) {
         self.read_clocks();
         let done = Arc::new(done);
-        self.effects.finish(&done);
+        self.effects.finish(&self.partition, &self.messages, &done);
         for slot in self.active.slots() {
             let activation = &mut self.active[slot];
             // An entity that is loading, or paused for a restore, has no handler to log. Waiting for it would let a

@@ -1,4 +1,4 @@
-//! Tracks a node's attempts of effects that finish in place. The node's shutdown waits for them.
+//! Tracks a node's attempts of effects that finish in place, or whose partitions have moved. The node's shutdown waits for them.
 
 use std::time::Duration;
 
@@ -38,10 +38,7 @@ impl InPlace {
     /// Waits until the attempts have finished and their primaries have the outcomes.
     pub(crate) async fn wait(&self, lease_guard: &LeaseGuard, until: Instant) {
         if !self.attempts.is_empty() {
-            tracing::info!(
-                attempts = self.attempts.len(),
-                "stopping, waiting for effects that finish in place"
-            );
+            tracing::info!(attempts = self.attempts.len(), "stopping, waiting for running effects");
         }
         while !self.attempts.is_empty()
             && Instant::now() < until

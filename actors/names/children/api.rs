@@ -5,9 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_core::ids::{Kind, NodeName};
+use tumen_core::names::children::commands::MemberFacts;
 use tumen_core::names::{Name, Specification};
 
 use super::aliases::Aliases;
+use super::directory_agent::member_facts;
 use super::mover::Mover;
 use super::trees::Trees;
 use crate::names::Names;
@@ -51,19 +53,6 @@ impl Names {
         Box::pin(self.parts.children.start(name, spec, value, None, request_within, within))
     }
 
-    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
-    ///
-    /// # Errors
-    /// The name is taken, or the directory was unreachable.
-    pub fn keep_running<'a>(
-        &'a self,
-        name: &'a Name,
-        spec: Specification,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.children.keep_running(name, spec, within))
-    }
-
     /// Terminates a child permanently, and waits until it no longer runs.
     ///
     /// # Errors
@@ -74,6 +63,14 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
         Box::pin(self.parts.trees.terminate(name, within))
+    }
+
+    /// Pauses a declared singleton or job, and waits until its instance has stopped.
+    ///
+    /// # Errors
+    /// There is no such singleton, or the directory was unreachable.
+    pub fn pause<'a>(&'a self, name: &'a Name, within: Duration) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.pause(name, within))
     }
 
     /// Moves a child to another node, if there is a suitable one. The child may hand over data. Doesn't wait for the
@@ -122,6 +119,11 @@ impl Names {
     pub fn state_retentions(&self) -> Vec<(Kind, Duration)> {
         let kinds = &self.parts.children.kinds;
         kinds.iter().filter_map(|kind| Some((kind.clone(), kinds.policy(kind).state_retention()?))).collect()
+    }
+
+    /// Facts about the members that matter for placing children.
+    pub fn member_facts(&self) -> Vec<MemberFacts> {
+        self.parts.children.snapshots.newest().map(|snapshot| member_facts(&snapshot)).unwrap_or_default()
     }
 
     /// Kinds of children for which some member has a factory, sorted.

@@ -24,6 +24,7 @@ pub(crate) use self::control::{ChildControl, InstanceOutcome, NodeDeadline};
 use crate::calls::body::Input;
 use crate::calls::kept_reply::KeptReply;
 use crate::calls::worker::FunctionIndex;
+use crate::supervision::jobs::JobInstance;
 use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
 
@@ -62,6 +63,8 @@ pub struct ChildStartInfo {
     pub stop_signal: StopSignal,
     /// The linked tasks of the instance.
     pub tasks: Tasks,
+    /// Set if the instance runs a job.
+    pub job: Option<JobInstance>,
 }
 
 /// The runtime's view of a running child: bytes in, bytes out.

@@ -41,11 +41,18 @@ impl DepartingChildren {
     }
 }
 
-/// Returns whether a node still has an instance of a child that will run on another one.
-pub fn has_children_for_others(table: &NameTable, snapshot: &Snapshot, node: &NodeBoot) -> bool {
+/// Returns whether a node still has an instance of a child that will run on another one, apart from those that `stays` names.
+pub fn has_children_for_others(
+    table: &NameTable,
+    snapshot: &Snapshot,
+    node: &NodeBoot,
+    stays: impl Fn(&Name) -> bool,
+) -> bool {
     let members = member_facts(snapshot);
-    table.has_entry(|entry| {
-        entry.node() == Some(node) && entry.child().is_some_and(|child| moves(&members, child, &node.node))
+    table.has_entry(|name, entry| {
+        entry.node() == Some(node)
+            && entry.child().is_some_and(|child| moves(&members, child, &node.node))
+            && !stays(name)
     })
 }
 

@@ -260,6 +260,7 @@ impl DistributedSupervisor {
                         handover_state,
                         tasks: Tasks::new(stop_signal.clone()),
                         stop_signal,
+                        job: None,
                     };
                     self.spawn(myself, state, instance, &spec, start_info, factory);
                 }
@@ -293,7 +294,7 @@ impl DistributedSupervisor {
         state: &mut DistributedSupervisorState,
         instance: InstanceId,
         spec: &Specification,
-        start_info: ChildStartInfo,
+        mut start_info: ChildStartInfo,
         factory: ChildFactory,
     ) {
         let lease_guard = self.shared.context.lease_guard.clone();
@@ -305,7 +306,8 @@ impl DistributedSupervisor {
             start_info.stop_signal.clone(),
         );
         let job = self.shared.kinds.job(&spec.kind);
-        let control = Arc::new(ChildControl::new(supervised, self.shared.node_deadline.clone(), job));
+        let control = Arc::new(ChildControl::new(&name, supervised, self.shared.node_deadline.clone(), job));
+        start_info.job.clone_from(&control.job);
         let tasks = start_info.tasks.clone();
         let table = self.shared.context.table.clone();
         let epoch = self.with_children(|children| children.epoch_of(instance.directory));
@@ -426,6 +428,10 @@ impl DistributedSupervisor {
             Exit::Failed(cause) => Reason::Crashed(cause.clone()),
         };
         let running = self.remove_instance(state, instance, reason);
+        let jobs = self.shared.context.lease_guard.actor_tracker().jobs();
+        if running.as_ref().is_some_and(|it| it.control.job.is_some() && jobs.is_withheld(&it.name)) {
+            return;
+        }
 
         let InstanceOutcome { handover_state, is_restarted, is_rejected, .. } =
             running.map(|it| it.take_outcome()).unwrap_or_default();

@@ -253,6 +253,7 @@ impl Mover {
 
     /// Performs those optional moves that do no harm, and waits for them.
     pub async fn carry_out(&self, mut moves: Vec<Move>) -> MoveResults {
+        self.hold_back_unfit(&mut moves);
         let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
         let outcome = self.follow(moves).await;
@@ -275,7 +276,9 @@ impl Mover {
     async fn tick(&self, pace: &mut Pace, stop: Option<StopTime>) -> Vec<MoveOrder> {
         let mut begun = Instant::now();
         let proven = pace.proven_kinds();
-        let mut orders = pace.handle_tick(self.clock.now(), stop, &|name| self.table.child_status(name));
+        let status_of =
+            |name: &Name| self.table.child_status(name).filter(|_| !self.children.is_withheld(name));
+        let mut orders = pace.handle_tick(self.clock.now(), stop, &status_of);
         if pace.is_optional() {
             self.memory.lock().handle_outcome(pace.outcome());
             // The first child of a kind runs, but it may have arrived without its state.

@@ -10,11 +10,12 @@ use tumen_core::call_chain::child_label;
 use tumen_core::cluster::membership::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::children::commands::{fitting_hosts, missing_labels};
+use tumen_core::names::children::jobs::JobOrder;
 use tumen_core::names::children::permanently_failed;
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::Record;
 use tumen_core::names::registry::request::Request;
-use tumen_core::names::{FencingToken, Name, Reason, Specification};
+use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, Specification};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Restart;
 
@@ -27,6 +28,7 @@ use crate::cluster::snapshots::Snapshots;
 use crate::names::failure::NameFailure;
 use crate::names::registry::directory_client::DirectoryClient;
 use crate::names::registry::table::{NameHolder, NameTable, NameWatch};
+use crate::supervision::ActorTracker;
 
 /// Delays between resending a new specification. It is resent because the primary keeps it only in memory until the
 /// child has stopped.
@@ -42,6 +44,7 @@ pub(crate) struct Children {
     pub(crate) directories: DirectoryClient,
     pub(crate) snapshots: Snapshots,
     pub(crate) link: Arc<SupervisionLink>,
+    pub(crate) actor_tracker: ActorTracker,
 }
 
 impl Children {
@@ -111,22 +114,6 @@ impl Children {
         }
     }
 
-    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
-    pub(crate) async fn keep_running(
-        &self,
-        name: &Name,
-        spec: Specification,
-        within: Duration,
-    ) -> Result<(), NameFailure> {
-        let request = Request::KeepRunning {
-            name: name.clone(),
-            spec: Arc::new(spec),
-            value: Bytes::new(),
-            from: self.me.clone(),
-        };
-        self.directories.send(&request, Instant::now() + within).await.map(drop)
-    }
-
     /// Gracefully restarts a child with a new specification, and waits until its directory has recorded it.
     pub(crate) async fn respecify(
         &self,
@@ -193,6 +180,20 @@ impl Children {
         Ok(())
     }
 
+    /// Pauses a declared singleton or job, and waits until its instance has stopped, unless that is waiting for the caller.
+    pub(crate) async fn pause(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
+        let deadline = Instant::now() + within;
+        let mut watch = self.table.watch(name);
+        let request = Request::Job { name: name.clone(), order: JobOrder::SetPaused(true) };
+        self.directories.send(&request, deadline).await?;
+
+        let is_stopping = || matches!(self.table.child_status(name), Some((_, ChildStatus::Stopping { .. })));
+        while is_stopping() && !delays_stop_of(&child_label(name)) {
+            tokio::time::timeout_at(deadline, watch.changed()).await.map_err(|_| NameFailure::NotVisible)?;
+        }
+        Ok(())
+    }
+
     /// Moves a child to another node, if there is a suitable one. Doesn't wait for the move.
     pub(crate) async fn relocate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         self.directories.send(&Request::Move { name: name.clone() }, Instant::now() + within).await.map(drop)
@@ -230,9 +231,13 @@ impl Children {
 
     /// Returns whether a child that another node could run is running here or starting.
     pub(crate) fn has_children_for_others(&self) -> bool {
-        self.snapshots
-            .newest()
-            .is_some_and(|snapshot| has_children_for_others(&self.table, &snapshot, &self.me))
+        let Some(snapshot) = self.snapshots.newest() else { return false };
+        has_children_for_others(&self.table, &snapshot, &self.me, |name| self.is_withheld(name))
+    }
+
+    /// Returns whether a child is a job that this stopping node doesn't hand over.
+    pub(crate) fn is_withheld(&self, name: &Name) -> bool {
+        self.actor_tracker.jobs().is_withheld(name)
     }
 }
 

@@ -12,6 +12,7 @@ use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
 use tumen_core::names::children::ending::Cause;
+use tumen_core::names::children::records::Records;
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::{
     Action, ClaimStage, DEPTH_MAX, Forest, Link, Phase, Record, Rules, TreeCommand,
@@ -150,13 +151,9 @@ impl Trees {
     /// children it has.
     fn keeps_records(&self, WantedChild { name, spec, .. }: &WantedChild) -> bool {
         let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
-        let has_state = self.table.saved_state(name).is_some() || self.has_saved_state_below(name);
+        let has_state =
+            self.table.saved_state(name).is_some() || Records::owns_saved_state(&self.table, name);
         has_same_kind && (has_state || self.descendants(name).is_empty())
-    }
-
-    /// Returns whether a running or suspended child below an owner has saved state.
-    pub fn has_saved_state_below(&self, owner: &Name) -> bool {
-        self.descendants(owner).keys().any(|name| self.table.saved_state(name).is_some())
     }
 
     /// Starts a child from a backup, unless it exists. Its owner is whichever child has the owner's name when the

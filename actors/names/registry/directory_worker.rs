@@ -19,6 +19,8 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::arbiter::kept::Part;
+use tumen_core::names::children::declared::pause::Paused;
+use tumen_core::names::children::declared::trial;
 use tumen_core::names::children::ending::{self, Note, Register};
 use tumen_core::names::children::instance_log::InstanceLog;
 use tumen_core::names::children::specification::is_same_child;
@@ -469,7 +471,7 @@ impl Primary {
             }
             Request::Update { name, holder, value } => vec![directory.validate_update(name, holder, value)?],
             Request::Start { name, .. } | Request::KeepRunning { name, .. }
-                if declaration::is_renamed(directory, name) =>
+                if declaration::is_renamed(directory, name) || Paused::read(directory, name).is_some() =>
             {
                 let number = directory.last_number();
                 return Err(Refused::AlreadyRegistered { name: name.clone(), holder: None, number });
@@ -509,6 +511,9 @@ impl Primary {
             Request::PutMeta { key, value } if saved::is_key(key) => {
                 saved::validate_restore(directory, key, value)?
             }
+            Request::PutMeta { key, value } if trial::is_key(key) => {
+                vec![Change::MetaPut { key: key.clone(), value: value.clone() }]
+            }
             Request::RemoveMeta { key } if saved::is_key(key) => saved::validate_removal(directory, key)?,
             Request::PutMeta { key, value } | Request::TransferMeta { key, value } => {
                 directory.validate_put_meta(key, value)?.into_iter().collect()
@@ -542,7 +547,8 @@ impl Primary {
             instances.observe(&self.directory, change);
             let of_state = ending::changes_for(&self.directory, change);
             let of_tree = self.directory.tree_change_for(change, is_own);
-            for change in of_state.iter().chain(&of_tree).chain([change]) {
+            let of_trial = trial::change_for(&self.directory, change);
+            for change in of_state.iter().chain(&of_tree).chain(&of_trial).chain([change]) {
                 if self.may_log(change) {
                     let dated = Note::dated(change, || self.context.lease_guard.clock().unix());
                     self.commit(dated.as_ref().unwrap_or(change))?;

@@ -34,6 +34,7 @@ use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::children::records::is_internal;
 use tumen_core::names::children::schedules::ScheduleFailures;
 use tumen_core::names::children::shards;
+use tumen_core::names::children::start_log::StartLog;
 use tumen_core::names::registry::directory::{Change, DirectoryEvent};
 use tumen_core::names::registry::fences::{self, Fences};
 use tumen_core::names::{
@@ -109,6 +110,8 @@ struct ShardsAndWatchers {
     watchers: Watchers,
     trees: TreeIndex,
     counters: NameCounters,
+    /// Locked after a directory's own lock.
+    start_log: Mutex<StartLog>,
     /// True if some nodes have no replica of a directory, and therefore request steps.
     keeps_steps: AtomicBool,
     /// True while a member is silent. Otherwise a sender need not lock `peers`.
@@ -191,6 +194,7 @@ impl Default for NameTable {
                 watchers: Watchers::default(),
                 trees: TreeIndex::default(),
                 counters: NameCounters::default(),
+                start_log: Mutex::default(),
                 keeps_steps: AtomicBool::new(false),
                 has_silent: AtomicBool::new(false),
                 members_version: AtomicU64::new(0),
@@ -364,6 +368,7 @@ impl NameTable {
             return false;
         }
 
+        self.record_starts(&inner, &step);
         for (name, claim) in &step.claims {
             self.put(&mut inner, name, claim.as_ref());
         }
@@ -414,6 +419,7 @@ impl NameTable {
             return;
         }
 
+        self.start_log().forget_children(|name| directory_of(name) == directory);
         let mut events = Vec::new();
         let mut gone: Vec<Name> =
             inner.entries.keys().filter(|name| contents.get(name).is_none()).cloned().collect();
@@ -547,6 +553,7 @@ impl NameTable {
             Arc::strong_count(peer) > 1
         });
         drop(peers);
+        self.start_log().forgive(|_, node| !snapshot.names(node));
         self.shared.members_version.fetch_add(1, Ordering::Release);
         self.shared.watchers.wake_all();
     }

@@ -114,11 +114,10 @@ impl PlacementReports {
         }
     }
 
-    /// Returns whether an effect that finishes in place runs on this node, or can still begin. A report of only the running
+    /// Returns whether an attempt of an effect runs on this node, or can still begin. A report of only the running
     /// ones could reach the leader after it has removed the node.
     fn may_run_in_place(&self, snapshot: &Snapshot) -> bool {
-        let mut effects = self.entities.all.iter().flat_map(|kind| &kind.effects);
-        if !effects.any(|effect| effect.policy.finishes_in_place) {
+        if self.entities.all.iter().all(|kind| kind.effects.len() == kind.projections.len()) {
             return false;
         }
 
@@ -142,7 +141,7 @@ impl PlacementReports {
             let has_effects = |id: &NodeBoot| in_place.collect(|it| it == id).next().is_some();
             let moved = leaving()
                 .map(Member::id)
-                .filter(|id| !has_effects(id) && !has_children_for_others(table, snapshot, id));
+                .filter(|id| !has_effects(id) && !has_children_for_others(table, snapshot, id, |_| false));
             self.coordinator.cast(AssignmentCoordinatorMsg::ChildrenMoved(moved.cloned().collect()));
         }
     }

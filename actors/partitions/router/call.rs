@@ -71,7 +71,7 @@ impl Call<'_> {
 
     /// Returns whether making this call again changes nothing further. That holds for requests to a directory, such as
     /// starting a child, because they specify the desired result.
-    fn is_repeatable(&self) -> bool {
+    pub(super) fn is_repeatable(&self) -> bool {
         self.options.is_repeatable() || self.group() == GroupId::Names
     }
 

@@ -43,6 +43,7 @@ use super::casts::LineId;
 use super::receiving::is_rejected_unseen;
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{CallOptions, Router, Target};
+use crate::caller::changes;
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::worker::DuplicateHandling;
 use crate::task;
@@ -170,6 +171,9 @@ impl Router {
             let reply = self.send_keyed(&call, keyed, deadline, lost_runs).await;
             if KeyConflict::of(&reply).is_some() {
                 return Err(CallError::WorkerFailed(OTHER_CONTENT.into()));
+            }
+            if !call.is_repeatable() && reply.as_ref().err().is_none_or(CallError::maybe_changed) {
+                changes::make_repeatable();
             }
             return reply;
         }

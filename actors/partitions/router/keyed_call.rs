@@ -35,7 +35,7 @@ pub struct KeyedMessage {
 pub(super) struct KeyDetails {
     pub(super) note: KeyNote,
     pub(super) fingerprint: Fingerprint,
-    /// Set for a derived key that is needed for less time than a client's.
+    /// Set if the key is needed for another time than a client's.
     pub(super) lifetime: Option<Duration>,
 }
 
@@ -61,8 +61,9 @@ impl Router {
                 described.map(|description| description.kind.to_string()).unwrap_or_default().into()
             }
         };
-        let details =
-            KeyDetails { note: KeyNote::new(&kind, key_of(target), digest), fingerprint, lifetime: None };
+        let lifetime =
+            nested::key_lifetime().filter(|_| self.shared.routing_table.load().deriving_cluster().is_some());
+        let details = KeyDetails { note: KeyNote::new(&kind, key_of(target), digest), fingerprint, lifetime };
         drop(kind);
 
         self.execute(Call {
@@ -121,7 +122,9 @@ impl Router {
             Target::Partition(partition) => partition.index.into(),
             _ => owner_of(&kind, key),
         };
-        let (derived, lifetime) = nested::next_key(cluster, u128::from(owner) << 64 | u128::from(method.0))?;
+        let partition = self.partition_of_target(&call.target)?;
+        let (derived, lifetime) =
+            nested::next_key(cluster, partition, u128::from(owner) << 64 | u128::from(method.0))?;
 
         let note = KeyNote::new(&kind, key, Digest::of_bytes(&call.body));
         Some((derived, KeyDetails { note, fingerprint: Fingerprint::of(call.message, &call.body), lifetime }))

@@ -6,10 +6,12 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, LogEntry};
+use tumen_core::partitions::identity::KeyDigest;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::erasure::Erase;
+use tumen_core::partitions::session::key_rows;
 use tumen_core::partitions::session::key_rows::{CopiedKey, ErasableReply, KeyClock, KeyRows, owner_of_row};
 use tumen_core::partitions::session::keys::owner_of;
 use tumen_core::table::{Part, Payload, Row};
@@ -105,6 +107,15 @@ impl LoggedRows {
         });
         let rows = owners.iter().filter_map(|owner| by_owner.get(owner)).flatten();
         entries_with(&rows.map(deletion_of).collect::<Vec<_>>())
+    }
+
+    /// Returns the entries that delete these keys.
+    pub(super) fn releasing(&self, digests: &[u128], only_unchanged: bool) -> Vec<LogEntry> {
+        let reader = self.table().read();
+        let rows =
+            digests.iter().filter_map(|digest| reader.runtime_row(&key_rows::row_key(KeyDigest(*digest))));
+        let released = rows.filter(|row| !only_unchanged || key_rows::is_unchanged(row));
+        entries_with(&released.map(deletion_of).collect::<Vec<_>>())
     }
 
     /// Returns the entries that store a backup's keys with their remaining lifetimes. The first entry has the position

@@ -22,6 +22,7 @@ use tumen_core::partitions::replication::{
 };
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletion};
+use tumen_core::partitions::session::nested::is_lasting;
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::table::{Payload, Row};
@@ -321,8 +322,19 @@ impl PrimaryState {
         let identity = delivery.identity;
         // After a rejection, a retry runs the handler again, unless that would make a change twice.
         let may_run_again = !changed && !has_logged_steps && delivery.outside != Outside::Unrepeatable;
+        let may_be_released = may_run_again && is_lasting(delivery.callers.key_lifetime());
+        let is_rejection = matches!(&reply, Err(CallError::Rejected(reason)) if !reason.maybe_changed);
+        if may_be_released
+            && (is_rejection || delivery.outside == Outside::Nothing)
+            && let Some(RequestIdentity::Keyed(keyed)) = &identity
+        {
+            self.open_requests.set_unchanged(keyed);
+        }
+
         let is_logged = match (&identity, &self.sessions) {
             _ if delivery.is_rejected && may_run_again => false,
+            // tumen retries the work that has made this call, which must not get the same failure for days.
+            _ if may_be_released && reply.is_err() && !is_rejection => false,
             // Always log a batched cast. A retry would otherwise run again on the next primary, after the later casts
             // of its batch.
             _ if delivery.batch_position.is_some() && reply.is_ok() => true,
@@ -573,7 +585,7 @@ impl PrimaryState {
         Some(clock.time())
     }
 
-    /// Logs a restore's change to the idempotency keys. Returns whether the command has to be sent again.
+    /// Logs a change to the idempotency keys. Returns whether the command has to be sent again.
     pub(crate) fn change_keys(
         &mut self,
         now: MonotonicTime,
@@ -590,6 +602,7 @@ impl PrimaryState {
         let entries = match order {
             KeyOrder::Clear(_) => rows.clearing_keys(),
             KeyOrder::Forget(owners) => rows.forgetting(owners),
+            KeyOrder::Release { keys, only_unchanged } => rows.releasing(keys, *only_unchanged),
             KeyOrder::Write(keys) => rows.restoring(keys, next, self.key_retention)?,
         };
         let has_more = matches!(order, KeyOrder::Clear(_)) && !entries.is_empty();

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 // The modules of each crate, from the lowest to the highest.
 
-const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff overload partitioner trace_context \
+const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff schedules overload partitioner trace_context \
                           storage assignment table reserved cluster partitions entities supervision crashes names backup load call_chain call_header topics";
 
 const ACTORS_ORDER: &str = "task striped actor_port maintenance_timer log_limit subscription restore_pause node_supervisor crashes trace caller overload call_chain \

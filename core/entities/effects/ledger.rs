@@ -19,6 +19,7 @@ use crate::entities::messages::{DurableMessage, Number};
 use crate::entities::projections::{Cursor, Lag, is_projection};
 use crate::entities::split_id;
 use crate::overload::Tenant;
+use crate::schedules::SKEW_MAX_MS;
 
 /// All effects and cancellations in a partition's inbox.
 #[derive(Debug, Default)]
@@ -366,6 +367,13 @@ impl Ledger {
         !self.cancelled.is_empty()
             || !self.spent.is_empty()
             || self.kinds.iter().any(|kind| kind.turns.has_lines())
+    }
+
+    /// Returns the effect with the longest pause, if the clock is behind the one that has started it.
+    pub fn waiting_for_clock(&self, now: impl FnOnce() -> UnixMillis) -> Option<&Effect> {
+        let (until, number) = self.pauses.last()?;
+        let effect = self.get(*number)?;
+        (effect.since.min(*until).0 > now().0.saturating_add(SKEW_MAX_MS)).then_some(effect)
     }
 
     /// End of the first pause.

@@ -50,7 +50,7 @@ impl Origin {
     pub fn of_stored(mut item: &[u8], reminder: &Reminder) -> Option<Self> {
         let seed = item.try_get_u128_le().ok()?;
         let first_due = item.try_get_u64_le().ok()?;
-        // The due time of a single reminder changes with each retry.
+        // Without a plan, the time of a single reminder changes with each retry.
         let offset_ms = if reminder.repeats() { reminder.run_time().0.wrapping_sub(first_due) } else { 0 };
         Some(Self::of(&[b"run", &seed.to_le_bytes(), &offset_ms.to_le_bytes()]))
     }
@@ -121,7 +121,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::table::entities::Reminders;
+    use crate::table::entities::{Calendar, Reminders};
 
     fn noon() -> Origin {
         Origin::of_reminder("customer/7", "bill", UnixMillis(12))
@@ -145,7 +145,8 @@ mod tests {
         let item = noon().next_reminder(subject, reminders.first().unwrap());
 
         std::array::from_fn(|_| {
-            let due = reminders.first().unwrap().due;
+            let due =
+                Calendar { now: reminders.first().unwrap().due, allows_plans: true, read_cron: |_| None };
             reminders.handle_failed(due);
             let id = Origin::of_stored(&item, reminders.first().unwrap()).unwrap().next_effect("charge", 1);
             reminders.handle_fired(due);

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeBoot;
 use crate::names::children::ending::{self, Cause};
+use crate::names::children::records::Records;
 use crate::names::children::saved::Saved;
 use crate::names::children::tree::ClaimStage;
 use crate::names::children::{records, schedules};
@@ -24,6 +25,9 @@ use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = MetaKey::Declared.name();
+
+/// Number of successive renames that are followed.
+const RENAMES_MAX: usize = 16;
 
 /// A name that a builder has declared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +74,12 @@ pub fn key_of(name: &Name) -> Name {
 pub fn is_renamed(directory: &Directory, name: &Name) -> bool {
     directory.has_meta_under(KEY_PREFIX)
         && Declaration::read(directory.meta(&key_of(name))).is_some_and(|it| it.renamed_to.is_some())
+}
+
+/// Returns the names that a singleton has had since this one, in order.
+pub fn later_names(records: &dyn Records, name: &Name) -> Vec<Name> {
+    let next = |name: &Name| Declaration::read(records.meta_of(KEY_PREFIX, name).as_ref())?.renamed_to;
+    std::iter::successors(next(name), next).take(RENAMES_MAX).collect()
 }
 
 /// Records that a builder declares the child with this name.

@@ -8,7 +8,7 @@ use super::jobs::{self, JobForm, JobRecord};
 use super::schedules::{self, ScheduleRecord};
 use super::shards;
 use crate::SortedMap;
-use crate::ids::Kind;
+use crate::ids::{Kind, NodeBoot};
 use crate::names::registry::directory::Change;
 use crate::names::{Claim, Directory, Name, Reason};
 
@@ -21,7 +21,7 @@ struct InstanceEvent {
     child: Name,
     kind: Kind,
     node: String,
-    /// `None`: the instance has started.
+    /// `None`: the instance was assigned to the node.
     exit: Option<Reason>,
 }
 
@@ -35,8 +35,15 @@ impl InstanceLog {
         let is_current =
             |name, claim_number| directory.get(name).is_some_and(|claim| claim.number == claim_number);
         match change {
-            Change::Started { name, claim_number, .. } if is_current(name, *claim_number) => {
-                self.add(directory, name, None);
+            // A job's function runs for some time before its instance is logged as started.
+            Change::Assigned { name, claim_number, node } if is_current(name, *claim_number) => {
+                self.add_on(directory, name, node, None);
+            }
+            // The same entry has assigned the child, only so that its next start counts as a restart.
+            Change::Unassigned { name, .. }
+                if self.0.last().is_some_and(|it| it.child == *name && it.exit.is_none()) =>
+            {
+                self.0.pop();
             }
             Change::Unassigned { name, claim_number, reason, .. }
             | Change::Released { name, claim_number, reason }
@@ -83,9 +90,13 @@ impl InstanceLog {
     }
 
     fn add(&mut self, directory: &Directory, name: &Name, exit: Option<Reason>) {
-        let Some(child) = directory.get(name).and_then(Claim::child) else { return };
-        let Some(boot) = child.status.node() else { return };
-        let kind = child.spec.kind.clone();
+        if let Some(boot) = directory.get(name).and_then(Claim::node) {
+            self.add_on(directory, name, boot, exit);
+        }
+    }
+
+    fn add_on(&mut self, directory: &Directory, name: &Name, boot: &NodeBoot, exit: Option<Reason>) {
+        let Some(kind) = directory.get(name).and_then(Claim::kind).cloned() else { return };
         self.0.push(InstanceEvent { child: name.clone(), kind, node: boot.node.to_string(), exit });
     }
 }
@@ -123,9 +134,12 @@ impl InstanceEvent {
         };
 
         let result = AttemptResult::of_exit(reason, now);
-        if let Some(open) = open {
+        if matches!(reason, Reason::StartFailed(_)) {
+            // The function was not called, as on a node that declares another form.
+            record.invocations.retain(|run| run.shard != shard || run.outcome != RunOutcome::Running);
+        } else if let Some(open) = open {
             open.finish(&result);
-        } else if is_invoked && result.outcome.is_failure() && !matches!(reason, Reason::StartFailed(_)) {
+        } else if is_invoked && result.outcome.is_failure() {
             // The starts of other shards have displaced this one's.
             run.finish(&result);
             job_run::append(&mut record.invocations, run);

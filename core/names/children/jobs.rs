@@ -1,7 +1,7 @@
 //! The [record](super::records) of a job: a function that a builder declares, and that runs as a singleton or a set of shards.
 //!
 //! A singleton and a set can't have the same name in one directory, so two forms of a job never run together. When a
-//! deploy changes the form, a node that declares the new form has the old one removed:
+//! deploy changes the form, the directory's primary removes the old one:
 //!
 //! ```text
 //!  no member declares the old form ─ Replace ─▶ its children stop, their state stays ─▶ the name is free ─▶ the new form starts
@@ -12,10 +12,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::declared::pause;
 use super::ending::{self, Cause};
 use super::job_run::JobRun;
+use super::records::{self, Records};
 use super::schedules::ScheduleRecord;
-use super::{records, shards};
+use super::shards;
 use crate::ids::Kind;
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::registry::request::Request;
@@ -67,7 +69,7 @@ pub enum JobOrder {
     Declare(JobForm, Option<String>),
     /// Takes the next step to free the name for this form. No saved state is deleted.
     Replace(JobForm, Option<String>),
-    /// Pauses or resumes the job.
+    /// [Pauses](pause) or resumes the job, set or singleton with this name.
     SetPaused(bool),
     /// Requests a run, unless a request with this id or a later one is known.
     Run(u64),
@@ -98,14 +100,10 @@ impl JobRecord {
         (key_of(&Name::new(&record.name).ok()?) == *key).then_some(record)
     }
 
-    /// Reads the record of a job from its directory.
-    pub fn read(directory: &Directory, job: &Name) -> Option<Self> {
-        // Most directories have no job, and the search for a key takes some time.
-        if !directory.has_meta_under(KEY_PREFIX) {
-            return None;
-        }
-        let key = key_of(job);
-        Self::decode(&key, &directory.meta(&key)?.value)
+    /// Reads the record of a job.
+    pub fn read(records: &dyn Records, job: &Name) -> Option<Self> {
+        let meta = records.meta_of(KEY_PREFIX, job)?;
+        Self::decode(&key_of(job), &meta.value)
     }
 
     pub(super) fn put(&self, directory: &Directory, job: &Name) -> Result<Vec<Change>, Refused> {
@@ -165,18 +163,8 @@ pub fn validate_order(directory: &Directory, job: &Name, order: &JobOrder) -> Re
         }
         (JobOrder::Remove, None) => Ok(Vec::new()),
         (JobOrder::Remove, Some(_)) => remove(directory, job),
-        (JobOrder::SetPaused(_) | JobOrder::Run(_), None) => Err(Refused::NotFound(job.clone())),
-        (JobOrder::SetPaused(is_paused), Some(mut record)) => {
-            if record.is_paused == *is_paused {
-                return Ok(Vec::new());
-            }
-            record.is_paused = *is_paused;
-            record.is_run_requested = false;
-
-            let mut changes = record.put(directory, job)?;
-            changes.extend(restarts(directory, job));
-            Ok(changes)
-        }
+        (JobOrder::SetPaused(is_paused), _) => pause::validate(directory, job, *is_paused),
+        (JobOrder::Run(_), None) => Err(Refused::NotFound(job.clone())),
         (JobOrder::Run(id), Some(mut record)) => {
             if *id <= record.last_request || record.is_paused || record.form != JobForm::Scheduled {
                 return Ok(Vec::new());
@@ -186,6 +174,19 @@ pub fn validate_order(directory: &Directory, job: &Name, order: &JobOrder) -> Re
             record.put(directory, job)
         }
     }
+}
+
+/// Returns a job's part in the [pause](pause) of its name. There is none if no job has the name.
+pub(super) fn set_paused(directory: &Directory, job: &Name, is_paused: bool) -> Result<Vec<Change>, Refused> {
+    let Some(mut record) = JobRecord::read(directory, job).filter(|it| it.is_paused != is_paused) else {
+        return Ok(Vec::new());
+    };
+    record.is_paused = is_paused;
+    record.is_run_requested = false;
+
+    let mut changes = record.put(directory, job)?;
+    changes.extend(restarts(directory, job));
+    Ok(changes)
 }
 
 /// Returns the changes to a job that are logged together with those of another request.

@@ -8,9 +8,48 @@ use crate::encoding;
 use crate::names::children::tree;
 use crate::names::name::NAME_LEN_MAX;
 use crate::names::registry::directory::{Change, Refused};
-use crate::names::{Directory, FencingToken, Meta, Name, directory_of};
+use crate::names::{Claim, Directory, FencingToken, Meta, Name, directory_of};
 use crate::reserved::MetaKey;
 use crate::wire::stable_hash;
+
+/// Reads claims and records, from one directory or from a node's table of all directories.
+pub trait Records {
+    /// Returns the claim of a name.
+    fn claim(&self, name: &Name) -> Option<Claim>;
+
+    /// Returns the metadata of a key.
+    fn meta(&self, key: &Name) -> Option<Meta>;
+
+    /// Returns a child's record with this prefix.
+    fn meta_of(&self, prefix: &str, child: &Name) -> Option<Meta> {
+        self.meta(&key_of(prefix, child))
+    }
+
+    /// Returns whether any child below this parent has saved state. Only a table of all directories knows that.
+    fn owns_saved_state(&self, _parent: &Name) -> bool {
+        false
+    }
+
+    /// See [`StartLog::repeated_failure`](super::start_log::StartLog::repeated_failure). Only a table knows that.
+    fn repeated_failure(&self, _child: &Name, _since: FencingToken) -> Option<String> {
+        None
+    }
+}
+
+impl Records for Directory {
+    fn claim(&self, name: &Name) -> Option<Claim> {
+        self.get(name).cloned()
+    }
+
+    fn meta(&self, key: &Name) -> Option<Meta> {
+        Self::meta(self, key).cloned()
+    }
+
+    fn meta_of(&self, prefix: &str, child: &Name) -> Option<Meta> {
+        // Most directories have no such records, and the search for a key takes some time.
+        self.has_meta_under(prefix).then(|| Records::meta(self, &key_of(prefix, child)))?
+    }
+}
 
 /// Returns whether a key belongs to a record that has a meaning only in this cluster. Lists and backups omit those.
 pub fn is_internal(key: &[u8]) -> bool {

@@ -3,7 +3,6 @@
 //!
 //! It is metadata under a reserved key in the child's directory, so replicas and backups of every version keep it.
 
-mod finished;
 mod progress;
 mod results;
 
@@ -11,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-pub use self::progress::{ScheduleProgress, Times, Turn};
+pub use self::progress::ScheduleProgress;
 pub use self::results::{JobHistory, ScheduleFailures, ScheduleResults};
 use crate::names::children::records;
 use crate::names::registry::directory::{Change, Refused, VALUE_LEN_MAX};
@@ -37,17 +36,21 @@ impl ScheduleRecord {
     /// Returns the value for the metadata. The progress of 32 schedules always fits, but not with all their errors. So
     /// an oversized record loses its error texts, and then its results, because otherwise no schedule could run.
     pub fn encode(mut self) -> Bytes {
-        let reductions: [fn(&mut ScheduleResults); 2] = [
-            |results| {
-                results.failures.iter_mut().for_each(|failures| failures.error = "see the log".to_owned());
+        let reductions: [fn(&mut ScheduleProgress); 2] = [
+            |progress| {
+                let failures = progress.results.failures.iter_mut();
+                failures.for_each(|failures| failures.error = "see the log".to_owned());
             },
-            |results| *results = ScheduleResults::default(),
+            |progress| {
+                progress.results = ScheduleResults::default();
+                progress.runs.forget_finished();
+            },
         ];
 
         let mut value = self.to_json();
         for reduce in reductions {
             if value.len() > VALUE_LEN_MAX {
-                self.0.values_mut().for_each(|progress| reduce(&mut progress.results));
+                self.0.values_mut().for_each(reduce);
                 value = self.to_json();
             }
         }

@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{SetCommand, Step, next_steps, validate_order, validate_request};
-pub(super) use self::orders::{purge_from, retire};
+pub(super) use self::orders::{purge_from, retire, set_count};
 pub use self::stored::is_guard;
 use crate::names::children::ending::Register;
+use crate::names::children::records::{self, Records};
 use crate::names::children::specification::is_same_child;
-use crate::names::children::{records, saved, schedules, tree};
-use crate::names::{Claim, Directory, Name, Specification, directory_of_bytes};
+use crate::names::children::{permanently_failed, saved, schedules, tree};
+use crate::names::{ChildStatus, Claim, Directory, Name, Specification, directory_of_bytes};
 use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
@@ -55,6 +56,17 @@ pub struct Record {
     pub mapping: Mapping,
 }
 
+/// How far the shards of a set match its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetProgress {
+    /// Each shard has the count and the specification of the record.
+    Complete,
+    /// Instances are stopping.
+    Ending,
+    /// The directory has steps to take.
+    Due,
+}
+
 impl Record {
     /// Reads an entry of the metadata, if it is such a record.
     pub fn decode(key: &Name, value: &[u8]) -> Option<Self> {
@@ -65,14 +77,26 @@ impl Record {
         (record.wanted.max(record.count) <= COUNT_MAX && key_of(&record.name) == *key).then_some(record)
     }
 
-    /// Reads the record of a set from its directory.
-    pub fn read(directory: &Directory, set: &Name) -> Option<Self> {
-        // Most directories have no set, and the search for a key takes some time.
-        if !directory.has_meta_under(KEY_PREFIX) {
-            return None;
+    /// Reads the record of a set.
+    pub fn read(records: &dyn Records, set: &Name) -> Option<Self> {
+        let meta = records.meta_of(KEY_PREFIX, set)?;
+        Self::decode(&key_of(set), &meta.value)
+    }
+
+    /// Returns how far the shards match this record. `names` are their names, by index.
+    pub fn progress(&self, records: &dyn Records, names: &[Name]) -> SetProgress {
+        let mut progress = if self.is_resizing() { SetProgress::Due } else { SetProgress::Complete };
+        for (index, name) in (0..self.count).zip(names) {
+            match records.claim(name).as_ref().and_then(Claim::child) {
+                Some(child) if !self.bars(index, &child.spec) => {}
+                Some(child) if matches!(child.status, ChildStatus::Stopping { .. }) => {
+                    return SetProgress::Ending;
+                }
+                None if records.meta(&permanently_failed::key_of(name)).is_some() => {}
+                _ => progress = SetProgress::Due,
+            }
         }
-        let key = key_of(set);
-        Self::decode(&key, &directory.meta(&key)?.value)
+        progress
     }
 
     /// Returns whether the instances are to get another count.

@@ -31,6 +31,11 @@ const KEY: u8 = b'y';
 /// Tag of the id of the message that the key's request has stored. Tag 1 would be mistaken for the byte that marks a
 /// deletion.
 const MESSAGE: Field = Field::optional(2);
+/// Set in a time that the clock has not reached yet. Only a cluster of 0.2.0 has such keys.
+const DATED_FORWARD: u64 = 1 << 63;
+/// Set in the time of a [lasting key](super::nested) whose call has changed nothing.
+const UNCHANGED: u64 = 1 << 62;
+const MARKS: u64 = DATED_FORWARD | UNCHANGED;
 /// Length of the time in a row.
 const TIME_LEN: usize = 8;
 /// Length of the time and the fingerprint in a row.
@@ -250,25 +255,44 @@ pub fn has_owner(row: &Row, owner: u64) -> bool {
     owner_of_row(row) == Some(owner)
 }
 
+/// Returns whether a key's row says that its call has changed nothing. Only that of a lasting key can.
+pub fn is_unchanged(row: &Row) -> bool {
+    row.value().try_get_u64_le().is_ok_and(|time| time & UNCHANGED != 0)
+}
+
 /// Marks a row with a reply as that of a call which deleted its entity.
 pub fn mark_deletion(row: &Row) -> Row {
     Row::put(row.key(), &[row.value(), &[1]])
 }
 
-fn row_key(key: KeyDigest) -> [u8; 17] {
+/// Returns the key of the row for an idempotency key.
+pub fn row_key(key: KeyDigest) -> [u8; 17] {
     let mut bytes = [KEY; 17];
     bytes[1..].copy_from_slice(&key.0.to_be_bytes());
     bytes
 }
 
-/// The time at which the row of an idempotency key was written. `None`: it is another row.
-pub fn time_of_key(row: &Row) -> Option<u64> {
-    if row.key().first() == Some(&KEY) { time_in(row) } else { None }
+/// Returns the time to store for a key that is used at `now`. Keys expire in the order of their times, so one that is needed for
+/// less or more than `retention` is dated back or forward.
+pub(super) fn date(now: u64, note: Option<&KeyNote>, retention: Duration) -> u64 {
+    let Some(KeyNote { lifetime: Some(lifetime), is_unchanged, .. }) = note else { return now };
+    let time = match lifetime.checked_sub(retention) {
+        Some(more) => now.saturating_add(millis(more)) | DATED_FORWARD,
+        None => now.saturating_sub(millis(retention.saturating_sub(*lifetime))),
+    };
+    if *is_unchanged { time | UNCHANGED } else { time }
 }
 
-/// The time in the row of a key or of the clock.
-pub fn time_in(row: &Row) -> Option<u64> {
-    row.value().try_get_u64_le().ok()
+/// The time from which the retention of an idempotency key counts. `None`: it is another row.
+pub fn time_of_key(row: &Row) -> Option<u64> {
+    let time = row.value().try_get_u64_le().ok().filter(|_| row.key().first() == Some(&KEY))?;
+    Some(time & !MARKS)
+}
+
+/// A time that the [`KeyClock`] has reached, by the row of a key or of the clock. It is 0 for any other row.
+pub fn clock_time_in(row: &Row) -> u64 {
+    let has_time = row.key() == CLOCK || row.key().first() == Some(&KEY);
+    row.value().try_get_u64_le().ok().filter(|time| has_time && time & MARKS == 0).unwrap_or(0)
 }
 
 /// The total time for which the primaries of a partition have served, in milliseconds. Each primary continues from the

@@ -41,8 +41,10 @@ pub struct KeyNote {
     rival: Option<u64>,
     /// Identity of the message that the request stores. Only the primary sets it, for the key's row.
     pub(super) message: Option<u128>,
-    /// Set if the key is [derived](super::nested), and needed only for this time. Only the primary sets it.
+    /// Set if the key is needed for this time, such as a [derived](super::nested) one. Only the primary sets it.
     pub(super) lifetime: Option<Duration>,
+    /// True if the key is lasting, and its request has changed nothing. Only the primary sets it.
+    pub(super) is_unchanged: bool,
 }
 
 /// Returns the kind under which the messages that are sent to a kind of entity own their keys. It differs from that of calls,
@@ -65,7 +67,14 @@ impl KeyNote {
     /// Creates the note for a call to this kind of entity or worker. `key` is the key of the call, and empty if the call
     /// goes to a partition.
     pub fn new(kind: &str, key: &[u8], digest: Digest) -> Self {
-        Self { owner: owner_of(kind, key), digest, rival: None, message: None, lifetime: None }
+        Self {
+            owner: owner_of(kind, key),
+            digest,
+            rival: None,
+            message: None,
+            lifetime: None,
+            is_unchanged: false,
+        }
     }
 
     /// Returns a digest of this key that no other owner's key has.
@@ -73,7 +82,7 @@ impl KeyNote {
         derived_key(key, &self.owner.to_le_bytes())
     }
 
-    /// Lets the key expire after this time, if that is earlier than other keys do.
+    /// Lets the key expire after this time, instead of the usual one.
     pub const fn set_lifetime(&mut self, lifetime: Option<Duration>) {
         self.lifetime = lifetime;
     }
@@ -108,6 +117,7 @@ impl KeyNote {
             rival: None,
             message: None,
             lifetime: None,
+            is_unchanged: false,
         })
     }
 

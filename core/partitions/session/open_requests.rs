@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::key_rows::{KeyRow, KeyRows};
+use super::key_rows::{self, KeyRow, KeyRows};
 use super::keys::{FirstUse, KeyConflict, KeyNote};
 use super::resting::RESTING_SHARE;
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
@@ -215,12 +215,16 @@ impl OpenRequests {
         reply: Option<&Reply>,
     ) -> Option<Row> {
         let note = self.running_notes.get(&keyed.key).map(|(_, note)| note);
-        // Keys expire in the order of their times, so one with a short life is dated back.
-        let unneeded =
-            note.and_then(|note| self.limits.key_age.checked_sub(note.lifetime?)).unwrap_or_default();
-        let time = time.saturating_sub(u64::try_from(unneeded.as_millis()).unwrap_or(u64::MAX));
+        let time = key_rows::date(time, note, self.limits.key_age);
         let row = || KeyRow::encode(time, keyed, note, position, reply);
         (!sessions.keys.contains_key(&keyed.key)).then(row)
+    }
+
+    /// Records that a running request with a lasting key has changed nothing.
+    pub fn set_unchanged(&mut self, keyed: &Keyed) {
+        if let Some((_, note)) = self.running_notes.get_mut(&keyed.key) {
+            note.is_unchanged = true;
+        }
     }
 
     /// The running request with this key.

@@ -4,33 +4,30 @@
 //!  each: due (u64, ms since 1970) · period (u64, ms; 0: once) · failures (u8) · length of the name (u8) · name
 //! ```
 //!
-//! The retries of a repeating reminder have fixed distances from its regular time. So `due` and `failures` together give its
-//! phase, and the format needs no further field.
+//! That is the [`short_form`]. An entry without a name belongs to the reminder before it, and is followed by that reminder's
+//! [`plan`], whose length stands in place of the period. A reminder gets a plan when it first needs one, once no member runs 0.1.14.
+
+mod plan;
+mod sent;
+mod short_form;
 
 use std::time::Duration;
 
 use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
-use crate::backoff::Backoff;
+pub use self::plan::{Calendar, Cron, ReminderRule};
+use self::plan::{Plan, ReminderTimes};
+use self::sent::SentReminder;
+use crate::schedules::{Progress, SKEW_MAX_MS};
 use crate::time::UnixMillis;
 
 /// Maximum number of reminders that one entity can have.
 pub const REMINDERS_MAX: usize = 256;
 
-/// Delay after a reminder's first failure, in milliseconds. It doubles up to [`RETRY_DELAY_MAX_MS`].
-const RETRY_DELAY_MS: u64 = 1000;
-const RETRY_DELAY_MAX_MS: u64 = 300_000;
-const RETRY_DELAY: Backoff =
-    Backoff::new(Duration::from_millis(RETRY_DELAY_MS), Duration::from_millis(RETRY_DELAY_MAX_MS));
-/// Number of retries whose delay is below the maximum.
-const DOUBLING_RETRIES: u8 = 9;
-/// A clock may be behind by this fraction of a period without a correction. Otherwise a daily reminder would fire twice after
-/// a failover to a node whose clock is a few seconds behind.
-const SKEW_PER_PERIOD: u64 = 100;
-
 /// One reminder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SentReminder", into = "SentReminder")]
 pub struct Reminder {
     /// Name, unique for its entity.
     pub name: String,
@@ -39,58 +36,49 @@ pub struct Reminder {
     period_ms: u64,
     /// Number of the retry that `due` is the time of, or 0.
     failures: u8,
+    plan: Option<Box<Plan>>,
 }
 
 impl Reminder {
-    /// Returns whether it fires at a period.
-    pub const fn repeats(&self) -> bool {
-        self.period_ms > 0
+    /// Returns whether it fires at a period, or at the times of a cron expression.
+    pub fn repeats(&self) -> bool {
+        self.period_ms > 0 || self.cron().is_some()
     }
 
-    /// The time that identifies its next run. A repeating reminder keeps it through its retries.
+    /// Its cron expression.
+    pub fn cron(&self) -> Option<&str> {
+        self.plan.as_ref()?.cron.as_deref()
+    }
+
+    /// The time that identifies its next run. It stays the same through the retries of that run.
     pub fn run_time(&self) -> UnixMillis {
-        let offset_ms = if self.period_ms > 0 { self.retry_offset_ms(self.failures) } else { 0 };
-        UnixMillis(self.due.0.saturating_sub(offset_ms))
+        self.plan.as_ref().map_or_else(|| self.regular_time(), |plan| UnixMillis(plan.progress.due_ms()))
     }
 
-    /// Time from the regular time of a repeating reminder to its retry with this number. The last retry is at the end
-    /// of the period.
-    fn retry_offset_ms(&self, retry: u8) -> u64 {
-        // The phase of a stored retry is computed from these delays, so changing one shifts that reminder.
-        let doubling = retry.min(DOUBLING_RETRIES);
-        let step = RETRY_DELAY_MAX_MS.max(self.period_ms / u64::from(u8::MAX - DOUBLING_RETRIES));
-        (step * u64::from(retry - doubling)).saturating_add(RETRY_DELAY_MS * ((1 << doubling) - 1))
+    /// Returns whether both have the same name, and fire at the same times from now on.
+    pub fn has_times_of(&self, other: &Self) -> bool {
+        (&self.name, self.due, self.period_ms, self.cron())
+            == (&other.name, other.due, other.period_ms, other.cron())
     }
 
-    /// The first regular time of a repeating reminder after `time`.
-    fn regular_time_after(&self, time: UnixMillis) -> UnixMillis {
-        UnixMillis(time.0.saturating_add(self.period_ms - self.time_into_period_ms(time)))
-    }
-
-    fn time_into_period_ms(&self, time: UnixMillis) -> u64 {
-        let regular = i128::from(self.due.0) - i128::from(self.retry_offset_ms(self.failures));
-        (i128::from(time.0) - regular).rem_euclid(self.period_ms.into()) as u64
-    }
-
-    /// Schedules a repeating reminder for its first retry after `time`, or for its regular time if that comes first.
-    fn retry_after(&mut self, time: UnixMillis) {
-        let passed = self.time_into_period_ms(time);
-        let retries = (1..=u8::MAX).map(|retry| (retry, self.retry_offset_ms(retry)));
-        let mut retries = retries.take_while(|(_, offset)| *offset < self.period_ms);
-        let (retry, offset) = retries.find(|(_, offset)| *offset > passed).unwrap_or((0, self.period_ms));
-        self.due = UnixMillis(time.0.saturating_add(offset - passed));
-        self.failures = retry;
-    }
-
-    /// The earliest time at which it can have been scheduled. `None`: any, because the delay of a single reminder isn't stored.
+    /// A time that the wall clock had reached when it scheduled this reminder, if that is known.
     fn scheduled_at(&self) -> Option<UnixMillis> {
-        let delay_max = match (self.period_ms, self.failures) {
-            (0, 0) => return None,
-            (0, _) => RETRY_DELAY_MAX_MS,
-            (period, _) => period.saturating_add(period / SKEW_PER_PERIOD),
-        };
-        Some(UnixMillis(self.due.0.saturating_sub(delay_max)))
+        match &self.plan {
+            Some(plan) => Some(UnixMillis(plan.changed_at.0.saturating_sub(SKEW_MAX_MS))),
+            None => self.earliest_setting(),
+        }
     }
+}
+
+/// What has to happen to a reminder that is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReminderTurn {
+    /// Its handler runs.
+    Runs,
+    /// It has changed, for example because its run is too late. Store it, and look at the first reminder again.
+    Changed,
+    /// It has a cron expression, and this program can't read those.
+    LacksCron,
 }
 
 /// Reason why a reminder was not set. The other reminders are unchanged.
@@ -107,6 +95,14 @@ pub enum ReminderError {
         "an entity has at most {REMINDERS_MAX} reminders; the reminder was not set; keep the times in the state, and set one reminder for the earliest"
     )]
     TooMany,
+    /// The reminder needs the long form.
+    #[error(
+        "an entity's schedule can have only a period until the cluster's version is 0.2.0; the schedule was not set; see `tumen cluster upgrade`"
+    )]
+    OldCluster,
+    /// All dates of the cron expression have passed.
+    #[error("the schedule was not set, because it would never run")]
+    NoDate,
 }
 
 /// Reminders in the order in which they fire.
@@ -138,10 +134,66 @@ impl Reminders {
         }
         // This rounds up, because a period of zero would mean that the reminder fires once. Nor may a reminder that has just
         // fired be due at the same time again: its effects would get the same ids.
-        let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1);
+        let delay = millis(delay).max(1);
         let due = UnixMillis(now.0.saturating_add(delay));
         let period_ms = if repeats { delay } else { 0 };
-        self.insert(Reminder { name: name.to_owned(), due, period_ms, failures: 0 });
+        self.insert(Reminder { name: name.to_owned(), due, period_ms, failures: 0, plan: None });
+        Ok(())
+    }
+
+    /// Sets a repeating reminder in place of the one that is called `replaced`. With a cron expression or `runs_immediately`,
+    /// it continues the runs of that one, so that setting it again neither skips a run nor repeats one.
+    ///
+    /// # Errors
+    /// See [`ReminderError`].
+    pub fn set_rule(
+        &mut self,
+        calendar: Calendar,
+        name: &str,
+        replaced: Option<&str>,
+        rule: ReminderRule,
+    ) -> Result<(), ReminderError> {
+        let now = calendar.now;
+        let period_ms = millis(rule.period);
+        if period_ms == 0 && rule.cron.is_none() {
+            return Err(ReminderError::Period);
+        }
+        if rule.needs_plan() && !calendar.allows_plans {
+            return Err(ReminderError::OldCluster);
+        }
+
+        let previous = replaced.and_then(|name| self.get(name));
+        let continues = rule.cron.is_some() || rule.runs_immediately;
+        let times = ReminderTimes {
+            period_ms,
+            cron: rule.cron.as_deref().and_then(calendar.read_cron),
+            lateness_max_ms: millis(rule.lateness_max),
+            runs_immediately: rule.runs_immediately && previous.is_none(),
+        };
+        let mut progress = Progress::new(&times, now.0);
+        if let Some(previous) = previous.filter(|it| continues && it.repeats())
+            && let Some(plan) = &previous.plan
+        {
+            progress = plan.progress.clone();
+            if previous.period_ms != period_ms || plan.cron != rule.cron {
+                progress.change_times(&times, now.0);
+            }
+        }
+        if rule.cron.is_some() && progress.due_ms() == u64::MAX {
+            return Err(ReminderError::NoDate);
+        }
+
+        // If there is a previous reminder, `set` can no longer fail.
+        replaced.and_then(|name| self.take(name));
+        self.set(now, name, rule.period, period_ms > 0)?;
+        if rule.needs_plan()
+            && let Some(reminder) = self.take(name)
+        {
+            let due = UnixMillis(progress.ready_at(&times));
+            let plan =
+                Plan { changed_at: now, lateness_max_ms: times.lateness_max_ms, progress, cron: rule.cron };
+            self.insert(Reminder { due, plan: Some(Box::new(plan)), ..reminder });
+        }
         Ok(())
     }
 
@@ -166,30 +218,54 @@ impl Reminders {
         self.0.iter()
     }
 
-    /// The first reminder fires. If it repeats, it is due at its next time after `now`, so missed times count as one.
-    pub fn handle_fired(&mut self, now: UnixMillis) {
-        let Some(fired) = self.take_first().filter(|fired| fired.period_ms > 0) else { return };
-        self.insert(Reminder { due: fired.regular_time_after(now), failures: 0, ..fired });
+    /// Decides about the first reminder, which is due.
+    pub fn take_turn(&mut self, calendar: Calendar) -> ReminderTurn {
+        let Some(Reminder { period_ms, plan: Some(plan), .. }) = self.first() else {
+            return ReminderTurn::Runs;
+        };
+        let times = plan.times(*period_ms, calendar);
+        if plan.cron.is_some() && times.cron.is_none() {
+            return ReminderTurn::LacksCron;
+        }
+        let Some(corrected) = plan.correction(&times, calendar.now.0) else { return ReminderTurn::Runs };
+
+        if let Some(mut first) = self.take_first() {
+            first.change_plan(calendar, |progress, _| *progress = corrected);
+            self.insert_unless_over(first);
+        }
+        ReminderTurn::Changed
     }
 
-    /// Skips the runs that are due, and returns the names of their reminders. One that repeats continues after `now`.
-    pub fn skip_overdue(&mut self, now: UnixMillis) -> Vec<String> {
+    /// The first reminder fires. If it repeats, it is due at its next time after now, so missed times count as one.
+    pub fn handle_fired(&mut self, calendar: Calendar) {
+        let Some(mut fired) = self.take_first().filter(Reminder::repeats) else { return };
+        let now = calendar.now;
+        let planned = fired.change_plan(calendar, |progress, times| {
+            progress.handle_ended(times, progress.due_ms());
+            if progress.due_ms() <= now.0 {
+                progress.skip_missed(times, now.0);
+                progress.handle_ended(times, progress.due_ms());
+            }
+        });
+        if planned.is_none() {
+            fired.repeat_after(now);
+        }
+        self.insert_unless_over(fired);
+    }
+
+    /// Skips the runs that are due, and returns the names of their reminders. One that repeats continues after now.
+    pub fn skip_overdue(&mut self, calendar: Calendar) -> Vec<String> {
         let overdue: Vec<String> =
-            self.iter().take_while(|it| it.due <= now).map(|it| it.name.clone()).collect();
-        overdue.iter().for_each(|_| self.handle_fired(now));
+            self.iter().take_while(|it| it.due <= calendar.now).map(|it| it.name.clone()).collect();
+        overdue.iter().for_each(|_| self.handle_fired(calendar));
         overdue
     }
 
-    /// The handler of the first reminder failed. The reminder fires again after a growing delay. One that repeats keeps its
-    /// phase, and fires at its next regular time at the latest.
-    pub fn handle_failed(&mut self, now: UnixMillis) {
+    /// The handler of the first reminder failed. The reminder fires again after a growing delay.
+    pub fn handle_failed(&mut self, calendar: Calendar) {
         let Some(mut failed) = self.take_first() else { return };
-        if failed.period_ms > 0 {
-            failed.retry_after(now);
-        } else {
-            failed.failures = failed.failures.saturating_add(1);
-            let delay = RETRY_DELAY.after(failed.failures.into());
-            failed.due = UnixMillis(now.0.saturating_add(delay.as_millis() as u64));
+        if failed.change_plan(calendar, |progress, _| progress.count_attempt(calendar.now.0)).is_none() {
+            failed.postpone(calendar.now);
         }
         self.insert(failed);
     }
@@ -199,17 +275,33 @@ impl Reminders {
         self.0.iter().filter_map(Reminder::scheduled_at).max()
     }
 
-    /// The wall clock shows `now`, which is before [`Self::scheduled_at`]. Each reminder that is due too late moves to its
-    /// first time after `since`, which is not after `now`.
-    pub fn handle_clock_behind(&mut self, since: UnixMillis, now: UnixMillis) {
+    /// The wall clock is before [`Self::scheduled_at`]. Each reminder that is due too late moves to its first time after
+    /// `since` whose run hasn't finished. Returns true if one still has to wait for the clock.
+    pub fn handle_clock_behind(&mut self, since: UnixMillis, calendar: Calendar) -> bool {
+        let now = calendar.now;
+        let mut waits = false;
         for late in self.0.iter_mut().filter(|one| one.scheduled_at().is_some_and(|at| at > now)) {
-            match (late.period_ms, late.failures) {
-                (0, _) => late.due = now,
-                (_, 0) => late.due = late.regular_time_after(since),
-                _ => late.retry_after(since),
+            if late.plan.is_none() && late.period_ms == 0 {
+                late.move_back(since, now);
+                continue;
+            }
+            let planned = late.change_plan(calendar, |progress, times| {
+                progress.adjust(times, since.0);
+                progress.is_clock_behind(times, now.0)
+            });
+            match planned {
+                Some(is_behind) => waits |= is_behind,
+                None => late.move_back(since, now),
             }
         }
         self.0.sort_by_key(|reminder| reminder.due);
+        waits
+    }
+
+    fn insert_unless_over(&mut self, reminder: Reminder) {
+        if reminder.due.0 < u64::MAX {
+            self.insert(reminder);
+        }
     }
 
     fn take_first(&mut self) -> Option<Reminder> {
@@ -222,25 +314,46 @@ impl Reminders {
     }
 
     pub(super) fn encode(&self, into: &mut Vec<u8>) {
-        for Reminder { name, due, period_ms, failures } in &self.0 {
+        for Reminder { name, due, period_ms, failures, plan } in &self.0 {
             into.extend(due.0.to_le_bytes());
             into.extend(period_ms.to_le_bytes());
             into.extend([*failures, name.len() as u8]);
             into.extend_from_slice(name.as_bytes());
+
+            if let Some(plan) = plan.as_deref().map(Plan::encode) {
+                into.extend(0_u64.to_le_bytes());
+                into.extend((plan.len() as u64).to_le_bytes());
+                into.extend([0, 0]);
+                into.extend(plan);
+            }
         }
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut reminders = Vec::new();
-        // A record with more reminders is unreadable, so raising the limit changes the format.
-        while !bytes.is_empty() && reminders.len() < REMINDERS_MAX {
+        let mut reminders: Vec<Reminder> = Vec::new();
+        while !bytes.is_empty() {
             let due = UnixMillis(bytes.try_get_u64_le().ok()?);
             let period_ms = bytes.try_get_u64_le().ok()?;
             let failures = bytes.try_get_u8().ok()?;
             let len = bytes.try_get_u8().ok()?;
+            if len == 0 {
+                let plan = Plan::decode(bytes.split_off(..usize::try_from(period_ms).ok()?)?)?;
+                reminders.last_mut()?.plan = Some(Box::new(plan));
+                continue;
+            }
+
+            // A record with more reminders is unreadable, so raising the limit changes the format.
+            if reminders.len() == REMINDERS_MAX {
+                return None;
+            }
             let name = std::str::from_utf8(bytes.split_off(..usize::from(len))?).ok()?.to_owned();
-            reminders.push(Reminder { name, due, period_ms, failures });
+            reminders.push(Reminder { name, due, period_ms, failures, plan: None });
         }
-        bytes.is_empty().then_some(Self(reminders))
+        Some(Self(reminders))
     }
+}
+
+/// Rounds up to whole milliseconds.
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
+use tumen_core::names::children::declared::pause::Paused;
 use tumen_core::names::children::ending::Register;
 use tumen_core::names::children::jobs;
 use tumen_core::names::children::records::is_internal;
@@ -23,6 +24,7 @@ use crate::http::requests::json_body::{InvalidBody, Parser};
 use crate::names::tree_error;
 use crate::node::Node;
 use crate::node::children::jobs::is_previous_form;
+use crate::node::membership::unavailability::Explained;
 use crate::text::text_of;
 
 /// Number of values or children that are written concurrently.
@@ -329,7 +331,9 @@ async fn restore_child(
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
 
-    if is_previous_form(node, &name, &spec.kind, false) {
+    // A paused singleton starts once its pause is over, which may be at the end of this restore.
+    if is_previous_form(node, &name, &spec.kind, false) || Paused::read(node.names().table(), &name).is_some()
+    {
         return Ok((text_of(name.as_bytes()), PresentValue::Same, false));
     }
 
@@ -377,14 +381,19 @@ async fn remove_child(node: &Node, name: &Name) -> Result<()> {
     if let Some(link) = node.names().table().tree_entry(name).and_then(|it| it.record.link) {
         node.names().relocate(&link.owner, node.config().call_deadline).await?;
     }
-    node.terminate_child(name.as_bytes()).await
+    terminate(node, name).await
+}
+
+/// Unlike an operator, a restore also terminates a declared singleton. That starts again after the restore.
+async fn terminate(node: &Node, name: &Name) -> Result<()> {
+    node.names().terminate(name, node.config().call_deadline).await.explained(node.runtime())
 }
 
 /// The child's saved state and schedules are those of the backup already.
 async fn terminate_keeping_state(node: &Node, name: &Name) -> Result<()> {
     let keys = [saved::key_of(name), schedules::key_of(name)];
     let restored = keys.map(|key| Some((node.names().meta(&key)?.value, key)));
-    node.terminate_child(name.as_bytes()).await?;
+    terminate(node, name).await?;
     for record in restored {
         let Some((value, key)) = record else { continue };
         node.names().put_meta(&key, value, node.config().call_deadline).await?;

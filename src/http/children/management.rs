@@ -265,6 +265,16 @@ pub(crate) async fn terminate(State(app): State<AppState>, uri: Uri) -> Result<S
     Ok(StatusCode::NO_CONTENT)
 }
 
+pub(crate) async fn resume(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().resume_singleton(name_in_path(&uri)?.as_bytes()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn remove(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().remove_singleton(name_in_path(&uri)?.as_bytes()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 pub(crate) async fn relocate(
     State(app): State<AppState>,
     uri: Uri,

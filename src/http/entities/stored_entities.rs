@@ -27,8 +27,10 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     let record = find(&app, &uri).await?;
     let (kind, key) = record.kind_and_key();
     let reminders = record.reminders();
-    let reminders: Vec<_> =
-        reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
+    let reminders: Vec<_> = reminders
+        .iter()
+        .map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0, "cron": it.cron() }))
+        .collect();
     let partition = app.node.partition_for_key(key).ok();
 
     // Collections that are too large to read in one go are shown as their handles.

@@ -20,12 +20,11 @@ use tumen_actors::transport::Deadline;
 use tumen_core::NodeBoot;
 use tumen_core::backoff::Backoff;
 use tumen_core::names::children::job_run::{AttemptResult, RunOutcome};
-use tumen_core::names::children::schedules::{
-    JobHistory, ScheduleProgress, ScheduleRecord, Times, Turn, key_of,
-};
+use tumen_core::names::children::schedules::{JobHistory, ScheduleProgress, ScheduleRecord, key_of};
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::{FencingToken, Name};
-use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
+use tumen_core::partitions::request::{PublicCallError, Reply};
+use tumen_core::schedules::{Times, Turn};
 use tumen_core::supervision::{ActorName, Trouble, Work};
 
 use super::times::{CheckedTimes, ScheduledRun};
@@ -46,6 +45,12 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration:
 const FAILURES_SHOWN: u32 = 3;
 /// Health shows a missing reply once it delays the next run, but not before this time.
 const MISSING_REPLY_SHOWN_AFTER_MS: u64 = 60_000;
+/// Longest time for which the idempotency keys of a run are kept for its retries.
+const RETRIED_FOR_MAX: Duration = Duration::from_hours(32 * 24);
+
+/// Starts an attempt of a job. The result is lost if the attempt is aborted, which makes its instance exit.
+pub(in crate::names) type StartRun =
+    Box<dyn Fn(ScheduledRun) -> oneshot::Receiver<Result<(), String>> + Send + Sync>;
 
 /// The content of a [`ScheduleRecord`].
 type Record = BTreeMap<String, ScheduleProgress>;
@@ -167,7 +172,9 @@ pub(super) struct Driver {
     pending: BTreeMap<String, PendingRun>,
     /// The attempts whose results are not stored yet.
     ended: Vec<(ScheduledRun, AttemptResult)>,
-    /// True once a job's run has lost its reply. That happens only when its instance is about to exit.
+    /// Set for a job.
+    start_run: Option<StartRun>,
+    /// True once a job's attempt was aborted, so that its instance is about to exit.
     is_exiting: bool,
     /// Set while a schedule waits for a clock that has gone back.
     clock_behind: Option<Reported>,
@@ -192,7 +199,13 @@ enum Next {
 }
 
 impl Driver {
-    pub(super) fn new(node: Node, info: &ChildStartInfo, board: Arc<Board>, waker: Waker) -> Self {
+    pub(super) fn new(
+        node: Node,
+        info: &ChildStartInfo,
+        board: Arc<Board>,
+        waker: Waker,
+        start_run: Option<StartRun>,
+    ) -> Self {
         Self {
             node,
             boot: info.node.clone(),
@@ -205,6 +218,7 @@ impl Driver {
             known: BTreeMap::new(),
             pending: BTreeMap::new(),
             ended: Vec::new(),
+            start_run,
             is_exiting: false,
             clock_behind: None,
         }
@@ -242,8 +256,8 @@ impl Driver {
             && !self.lease_guard().restore_pause().holds_work()
     }
 
-    fn is_of_job(&self) -> bool {
-        self.board.state.lock().declared.values().any(|declared| declared.times.is_of_job())
+    const fn is_of_job(&self) -> bool {
+        self.start_run.is_some()
     }
 
     async fn wait(&self, wait: Duration, review_after: Duration) {
@@ -294,9 +308,11 @@ impl Driver {
         let next = if may_begin { self.take_turn(&mut record, &declared, now) } else { None };
 
         let is_retried_soon = |(run, result): &(ScheduledRun, AttemptResult)| {
-            let progress =
-                record.get(run.schedule()).filter(|it| it.has_begun() && it.due_ms() == run.due_ms);
-            let retry_in = progress.map(|it| Duration::from_millis(it.next_attempt_ms().saturating_sub(now)));
+            let progress = record
+                .get(run.schedule())
+                .filter(|it| it.runs.attempts() > 0 && it.runs.due_ms() == run.due_ms);
+            let retry_in =
+                progress.map(|it| Duration::from_millis(it.runs.next_attempt_ms().saturating_sub(now)));
             // An operator may be waiting for the result of a manual attempt.
             let is_manual = progress
                 .and_then(|it| it.results.manual())
@@ -345,8 +361,10 @@ impl Driver {
             !self.known.contains_key(name) || serial(&self.known, name) == serial(declared, name)
         });
         for (name, Declared { times, .. }) in declared {
-            let progress = record.entry(name.clone()).or_insert_with(|| ScheduleProgress::new(&**times, now));
-            if times.is_of_job() {
+            let progress = record
+                .entry(name.clone())
+                .or_insert_with(|| ScheduleProgress::new(times.text(), &**times, now));
+            if self.is_of_job() {
                 progress.results.job.get_or_insert_with(JobHistory::default);
             }
             // The directory completes the attempts of a previous instance, unless it was restored or has an older
@@ -357,7 +375,7 @@ impl Driver {
             if let Some((run, result)) = self.ended.iter().find(|(run, _)| run.schedule() == name) {
                 progress.handle_result(&**times, run.due_ms, result);
             }
-            progress.adjust(&**times, now);
+            progress.adjust(times.text(), &**times, now);
         }
     }
 
@@ -372,7 +390,9 @@ impl Driver {
     ) {
         let is_behind = |record: &Record| {
             declared.iter().any(|(name, it)| {
-                record.get(name).is_some_and(|progress| progress.is_clock_behind(&*it.times, now))
+                record
+                    .get(name)
+                    .is_some_and(|progress| progress.is_clock_behind(it.times.text(), &*it.times, now))
             })
         };
         if self.clock_behind.is_none() && is_behind(stored) {
@@ -402,7 +422,7 @@ impl Driver {
             let stored = stored_times(&self.node, &self.key, schedule);
             log.warn_of_remark(&set, stored.as_deref() == Some(set.times));
             if known.is_some() || stored.as_deref() != Some(times.text()) {
-                log.child_has_set(&set, &|| times.show_runs(record[schedule].ready_at(&**times), now));
+                log.child_has_set(&set, &|| times.show_runs(record[schedule].runs.ready_at(&**times), now));
             }
         }
     }
@@ -418,10 +438,11 @@ impl Driver {
             .iter_mut()
             .filter(|(name, _)| !self.pending.contains_key(name.as_str()))
             .filter_map(|(name, progress)| Some((name, progress, &*declared.get(name)?.times)));
-        let (schedule, progress, times) = all.min_by_key(|(_, progress, times)| progress.ready_at(*times))?;
+        let (schedule, progress, times) =
+            all.min_by_key(|(_, progress, times)| progress.runs.ready_at(*times))?;
 
-        let wait = Duration::from_millis(progress.ready_at(times).saturating_sub(now));
-        let request = if times.is_of_job() { self.pending_request() } else { None };
+        let wait = Duration::from_millis(progress.runs.ready_at(times).saturating_sub(now));
+        let request = if self.is_of_job() { self.pending_request() } else { None };
         let turn = match request {
             _ if wait.is_zero() => progress.take_turn(times, now),
             Some(_) => progress.take_manual_turn(now),
@@ -431,7 +452,15 @@ impl Driver {
         match turn {
             Turn::Begun { due_ms, attempt } => {
                 progress.start_attempt(due_ms, attempt, self.boot.node.as_str(), request, now);
-                return Some(Next::Run(ScheduledRun::new(&self.child, schedule, due_ms, attempt)));
+                let retried_for = Duration::from_millis(times.after(due_ms, now) - now).min(RETRIED_FOR_MAX);
+                let key_lifetime = retried_for.saturating_add(self.node.config().idempotency_retention);
+                return Some(Next::Run(ScheduledRun::new(
+                    &self.child,
+                    schedule,
+                    due_ms,
+                    attempt,
+                    key_lifetime,
+                )));
             }
             Turn::Skipped => {
                 tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
@@ -488,24 +517,52 @@ impl Driver {
     }
 
     async fn carry_out(&mut self, run: ScheduledRun) {
+        if let Some(start_run) = &self.start_run {
+            let result = start_run(run.clone());
+            return self.await_attempt(run, result).await;
+        }
+
         let result = self.board.offer(run.clone());
         self.waker.wake_by_ref();
         match result.await {
-            Ok(ScheduledRunOutcome::Replied(reply)) => self.handle_reply(run, &reply),
+            Ok(ScheduledRunOutcome::Replied(reply)) => self.handle_result(run, error_of(&reply).as_deref()),
             Ok(ScheduledRunOutcome::Kept(reply)) => self.add_pending(run, reply),
             // The handler did not begin, or the watchdog has reported its interruption.
             Err(_) => {}
         }
     }
 
+    /// Waits for the attempt of a job.
+    async fn await_attempt(&mut self, run: ScheduledRun, mut result: oneshot::Receiver<Result<(), String>>) {
+        let overdue_ms = self.overdue_ms(&run);
+        let mut reported = None;
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = &mut result => break result,
+                () = maintenance_timer::sleep(REVIEW_EVERY) => self.report_if_overdue(&run, overdue_ms, &mut reported),
+            }
+        };
+
+        match result {
+            Ok(result) => self.handle_result(run, result.err().as_deref()),
+            // A panic, a time limit or a stop has dropped the function. The directory stores the reason of the exit.
+            Err(_) => self.is_exiting = true,
+        }
+    }
+
     fn add_pending(&mut self, run: ScheduledRun, reply: Arc<KeptReply>) {
         let Some(declared) = self.known.get(run.schedule()) else { return };
-        let now = self.lease_guard().clock().unix().0;
-        let next_ms = declared.times.after(run.due_ms, now);
-        let overdue_ms = next_ms.max(now.saturating_add(MISSING_REPLY_SHOWN_AFTER_MS));
-
+        let overdue_ms = self.overdue_ms(&run);
         let pending = PendingRun { run, reply, serial: declared.serial, overdue_ms, reported: None };
         self.pending.insert(pending.run.schedule().to_owned(), pending);
+    }
+
+    /// Returns the time from which health shows a run that begins now.
+    fn overdue_ms(&self, run: &ScheduledRun) -> u64 {
+        let now = self.lease_guard().clock().unix().0;
+        let next_ms = self.known.get(run.schedule()).map_or(u64::MAX, |it| it.times.after(run.due_ms, now));
+        next_ms.max(now.saturating_add(MISSING_REPLY_SHOWN_AFTER_MS))
     }
 
     /// Completes each run whose schedule was cancelled, or whose reply was sent or dropped.
@@ -515,40 +572,35 @@ impl Driver {
             if serial != Some(pending.serial) {
                 pending.reply.close();
             } else if !pending.reply.is_abandoned() {
-                self.report_if_overdue(&mut pending);
+                self.report_if_overdue(&pending.run, pending.overdue_ms, &mut pending.reported);
                 self.pending.insert(name, pending);
             } else if let Some(reply) = pending.reply.withdraw() {
-                self.handle_reply(pending.run, &reply);
-            } else if self.is_of_job() {
-                // A panic, a watchdog or a stop has dropped the function. The directory stores the reason of the exit.
-                self.is_exiting = true;
+                self.handle_result(pending.run, error_of(&reply).as_deref());
             } else if !self.stop_signal.is_stopping() {
                 let reason = "the run dropped its reply; send it when the work is done";
-                self.handle_reply(pending.run, &Err(CallError::WorkerFailed(reason.into())));
+                self.handle_result(pending.run, Some(reason));
             }
         }
     }
 
-    fn report_if_overdue(&mut self, pending: &mut PendingRun) {
-        if pending.reported.is_some() || self.lease_guard().clock().unix().0 < pending.overdue_ms {
+    fn report_if_overdue(&mut self, run: &ScheduledRun, overdue_ms: u64, reported: &mut Option<Reported>) {
+        if reported.is_some() || self.lease_guard().clock().unix().0 < overdue_ms {
             return;
         }
         let Some(actor) = self.own_actor() else { return };
 
-        tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next run is delayed");
+        tracing::warn!(name = %self.child, run = run.id(), "scheduled run has not replied, the next run is delayed");
         let detail = format!(
             "its schedule {} waits for the reply of its last run, which may hang. `tumen actors restart child {}` aborts \
              and retries that run, and a watchdog would do so automatically",
-            pending.run.schedule(),
+            run.schedule(),
             self.child
         );
-        pending.reported = Some(self.report(actor, detail));
+        *reported = Some(self.report(actor, detail));
     }
 
-    fn handle_reply(&mut self, run: ScheduledRun, reply: &Reply) {
-        // The run is retried whatever its error, so a rejection is a failure too.
-        let error = reply.as_ref().err().map(text_of);
-        let outcome = match &error {
+    fn handle_result(&mut self, run: ScheduledRun, error: Option<&str>) {
+        let outcome = match error {
             None => RunOutcome::Succeeded,
             Some(_) if self.stop_signal.is_stopping() => RunOutcome::Interrupted,
             Some(_) => RunOutcome::Failed,
@@ -560,7 +612,7 @@ impl Driver {
         if outcome != RunOutcome::Interrupted
             && let Some(actor) = self.own_actor()
         {
-            let counted = error.clone().map_or(WorkOutcome::Succeeded, WorkOutcome::Failed);
+            let counted = error.map(str::to_owned).map_or(WorkOutcome::Succeeded, WorkOutcome::Failed);
             self.lease_guard()
                 .actor_tracker()
                 .work()
@@ -572,7 +624,7 @@ impl Driver {
             return;
         }
         let now = self.lease_guard().clock().unix().0;
-        self.ended.push((run, AttemptResult::new(outcome, error.as_deref(), now)));
+        self.ended.push((run, AttemptResult::new(outcome, error, now)));
     }
 
     /// Lets a test end the instance before the end of a run's first attempt is stored, as a crash does.
@@ -598,4 +650,9 @@ impl Driver {
     fn lease_guard(&self) -> &LeaseGuard {
         self.node.runtime().lease_guard()
     }
+}
+
+/// A run is retried whatever its error, so a rejection is a failure too.
+fn error_of(reply: &Reply) -> Option<String> {
+    reply.as_ref().err().map(text_of)
 }

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tumen_core::entities::{Cron, ReminderRule};
 use tumen_core::names::Name;
-use tumen_core::names::children::schedules::Times;
+use tumen_core::schedules::{Times, next_of_period};
 use tumen_core::wire::stable_hash;
 
 #[cfg(feature = "cron")]
@@ -18,7 +19,7 @@ const CHANGED_MARK: &str = " (as of 0.1.8)";
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 const EXPRESSION_LEN_MAX: usize = 200;
 
-/// The times at which a child's [durable schedule](crate::ChildContext::schedule_message) runs. A `Duration` converts to
+/// The times at which the schedule of a job, a child or an entity runs. A `Duration` converts to
 /// a period, and a `&str` to a cron expression.
 #[derive(Clone, Debug)]
 pub struct Schedule {
@@ -31,11 +32,12 @@ pub struct Schedule {
 struct RunPolicy {
     lateness_max: Duration,
     attempts_max: u32,
-    is_of_job: bool,
+    runs_immediately: bool,
 }
 
 impl RunPolicy {
-    const DEFAULT: Self = Self { lateness_max: Duration::MAX, attempts_max: u32::MAX, is_of_job: false };
+    const DEFAULT: Self =
+        Self { lateness_max: Duration::MAX, attempts_max: u32::MAX, runs_immediately: false };
 }
 
 #[derive(Clone, Debug)]
@@ -93,9 +95,17 @@ impl Schedule {
         Self { policy: RunPolicy { lateness_max: lateness, ..self.policy }, ..self }
     }
 
-    /// Makes this the schedule of a job, which has a history and which operators can run.
-    pub(crate) fn for_job(self) -> Self {
-        Self { policy: RunPolicy { is_of_job: true, ..self.policy }, ..self }
+    /// Also runs once when the schedule is first set, instead of waiting for its first due time. For a
+    /// [`scheduled_task`](crate::Builder::scheduled_task), that is when a node first declares the job. Restarts, deploys and changed
+    /// times cause no further such run.
+    ///
+    /// ```
+    /// let nightly = tumen::Schedule::cron("0 3 * * *").first_run_immediately();
+    /// ```
+    #[must_use]
+    #[doc(alias = "@reboot", alias = "run_at_start")]
+    pub fn first_run_immediately(self) -> Self {
+        Self { policy: RunPolicy { runs_immediately: true, ..self.policy }, ..self }
     }
 
     pub(crate) const fn limit_attempts(&mut self, limit: u32) {
@@ -113,9 +123,27 @@ impl Schedule {
         format!("every {} {unit}", millis / len)
     }
 
-    /// Checks the times before a child has set them.
-    pub(crate) fn validate(&self) -> Result<(), String> {
-        self.clone().check(&|| None).map(drop).map_err(|err| err.to_string())
+    /// Checks the times before a child has set them. Returns `false` if only a stored schedule may keep them.
+    pub(crate) fn validate(&self) -> Result<bool, String> {
+        let as_stored = self.clone().check(&|| Some(self.describe())).map_err(|err| err.to_string())?;
+        Ok(!matches!(as_stored.remark(), Some(Remark::Rejected(_))))
+    }
+
+    /// Returns the times in the form that an entity stores.
+    pub(crate) fn into_rule(self) -> Result<ReminderRule, String> {
+        let RunPolicy { lateness_max, runs_immediately, .. } = self.policy;
+        if lateness_max < PERIOD_MIN {
+            return Err(InvalidTimes::Lateness.to_string());
+        }
+        let (period, cron) = match &self.source {
+            // An entity's run costs one write, so its period may be short.
+            Source::Every(period) => (*period, None),
+            Source::Cron(_) => {
+                let times = self.check(&|| None).map_err(|err| err.to_string())?;
+                (Duration::ZERO, Some(times.as_written().into()))
+            }
+        };
+        Ok(ReminderRule { period, cron, lateness_max, runs_immediately })
     }
 
     /// `stored` returns the text with which the schedule is stored, if it is.
@@ -150,6 +178,18 @@ impl Schedule {
             Source::Cron(_) => Err(InvalidTimes::NoCron),
         }
     }
+}
+
+/// Reads the cron expression of an entity's schedule.
+#[cfg(feature = "cron")]
+pub(crate) fn read_cron(expression: &str) -> Option<Cron> {
+    let times = CronTimes::parse(expression).ok()?;
+    Some(Box::new(move |time| times.next_after_ms(time)))
+}
+
+#[cfg(not(feature = "cron"))]
+pub(crate) fn read_cron(_: &str) -> Option<Cron> {
+    None
 }
 
 impl From<Duration> for Schedule {
@@ -203,13 +243,14 @@ enum Rule {
 }
 
 impl CheckedTimes {
+    /// Returns a text that changes when the times do.
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
     /// Returns the times as the program wrote them.
     pub(super) fn as_written(&self) -> &str {
         self.text.strip_suffix(CHANGED_MARK).unwrap_or(&self.text)
-    }
-
-    pub(super) const fn is_of_job(&self) -> bool {
-        self.policy.is_of_job
     }
 
     pub(super) fn remark(&self) -> Option<&Remark> {
@@ -233,20 +274,11 @@ impl CheckedTimes {
 }
 
 impl Times for CheckedTimes {
-    fn text(&self) -> &str {
-        &self.text
-    }
-
     fn after(&self, phase: u64, time: u64) -> u64 {
         match &self.rule {
-            Rule::Every { millis } => {
-                let into_period = (i128::from(time) - i128::from(phase)).rem_euclid(i128::from(*millis));
-                time.saturating_add(millis - into_period as u64)
-            }
+            Rule::Every { millis } => next_of_period(*millis, phase, time),
             #[cfg(feature = "cron")]
-            Rule::Cron(cron) => {
-                cron.next_after((time / 1000) as i64).map_or(u64::MAX, |seconds| seconds as u64 * 1000)
-            }
+            Rule::Cron(cron) => cron.next_after_ms(time),
         }
     }
 
@@ -257,6 +289,10 @@ impl Times for CheckedTimes {
     fn attempts_max(&self) -> u32 {
         self.policy.attempts_max
     }
+
+    fn runs_immediately(&self) -> bool {
+        self.policy.runs_immediately
+    }
 }
 
 /// One run of a schedule. See [`ChildContext::scheduled_run`](crate::ChildContext::scheduled_run).
@@ -266,16 +302,27 @@ pub struct ScheduledRun {
     schedule: String,
     pub(super) due_ms: u64,
     attempt: u32,
+    /// Time for which partitions keep the idempotency keys of its calls.
+    pub(in crate::names) key_lifetime: Duration,
 }
 
 impl ScheduledRun {
-    pub(super) fn new(child: &Name, schedule: &str, due_ms: u64, attempt: u32) -> Self {
+    pub(super) fn new(
+        child: &Name,
+        schedule: &str,
+        due_ms: u64,
+        attempt: u32,
+        key_lifetime: Duration,
+    ) -> Self {
         let id = format!("{schedule}-{due_ms}-{:016x}", stable_hash(child.as_bytes()));
-        Self { id, schedule: schedule.to_owned(), due_ms, attempt }
+        Self { id, schedule: schedule.to_owned(), due_ms, attempt, key_lifetime }
     }
 
     /// Returns an id that is the same for all attempts of this run, and differs for other runs, schedules and children. It can
     /// serve as an idempotency key.
+    ///
+    /// Entities and replicated workers keep the idempotency keys of a run's calls until the next run is due, for at most 32
+    /// days. That covers the calls of the function or handler and of `cx.spawn`, but not those of `tokio::spawn`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -12,7 +12,6 @@ use tumen_core::{NodeName, PartitionId};
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::deploys::rollout::unfit_hosts;
 use crate::node::placement::load_balancer::{hosts, propose};
 use crate::reports::balance::{HotKey, LoadBalance, ProposedMove};
 
@@ -74,11 +73,10 @@ impl Admin<'_> {
         }
 
         let children = self.node.names().mover().balance();
-        let is_unfit = unfit_hosts(self.node);
         for planned in children.moves {
             let Some(to) = planned.order.to else { continue };
-            let warning =
-                if is_unfit(&to.node, &planned.kind) { ", but the kind fails to start there" } else { "" };
+            let is_unfit = self.node.names().table().start_log().unfit(&planned.kind, &to).is_some();
+            let warning = if is_unfit { ", but the kind fails to start there" } else { "" };
             let [(from, here), (to, there)] = [planned.from.node, to.node]
                 .map(|node| (node.to_string(), children.counts.get(&node).copied().unwrap_or(0)));
             let subject = describe(&MovableUnit::Child(planned.order.name), &snapshot);

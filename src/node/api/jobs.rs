@@ -5,14 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tumen_core::names::children::job_run::JobRun;
 use tumen_core::names::children::jobs::{JobForm, JobOrder};
-use tumen_core::names::children::shards;
 use tumen_core::names::{Name, directory_of};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
+use crate::node::children::jobs;
 use crate::node::children::jobs::status::{Job, JobState, JobSurvey};
-use crate::node::children::jobs::{self, record_form};
 use crate::node::membership::unavailability::{self, Explained};
 
 /// Interval between the checks while a caller waits for a job.
@@ -53,7 +52,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing was requested if the job doesn't exist, isn't scheduled, or is paused, held, stopped or no longer declared.
+    /// Nothing was requested if the job doesn't exist, isn't scheduled, or is paused, held or no longer declared.
     /// After a timeout, the run may have been requested.
     pub async fn run_job(&self, name: impl AsRef<str>) -> Result<u64> {
         let name = Name::new(name.as_ref())?;
@@ -152,7 +151,7 @@ impl Admin<'_> {
     async fn set_paused(&self, name: &Name, is_paused: bool) -> Result<Job> {
         self.changeable_job(name).await?;
         self.order_job(name, JobOrder::SetPaused(is_paused)).await?;
-        // `tumen shards pause` pauses a sharded job in another way.
+        // A primary of 0.1.14 doesn't resume the job's set with the job.
         if !is_paused && self.find_job(name)?.is_paused && self.shard_set(name.to_string()).is_some() {
             self.resume_shards(name.to_string()).await?;
         }
@@ -174,9 +173,8 @@ impl Admin<'_> {
         let mut changed = "nothing changed";
         loop {
             // Each step checks this again, because a rollback may bring the job back.
-            if !declarations.none_declares(name).await
-                || !declarations.none_declares(&shards::key_of(name)).await
-            {
+            let programs = declarations.collect().await;
+            if !programs.are_complete() || programs.declarers(name).next().is_some() {
                 return Err(Error::runtime_rejection(format!(
                     "a member declares the job {name}, or does not respond; {changed}; deploy without the job first"
                 )));
@@ -203,9 +201,10 @@ impl Admin<'_> {
             .await
             .explained(node.runtime())?;
 
-        // A node that has only just become ready may not have created the record yet.
-        if let Some(declared) = node.inquiries().declarations.job(name) {
-            record_form(node, declared).await.explained(node.runtime())?;
+        // The directory may not have created the record yet, if this node has only just become ready.
+        let declared = node.inquiries().declarations.own().work.get(name).and_then(|work| work.job.clone());
+        if let Some(job) = declared.filter(|_| node.names().table().job(name).is_none()) {
+            self.order_job(name, JobOrder::Declare(job.form, job.times)).await?;
         }
         self.find_job(name)
     }
@@ -227,7 +226,6 @@ fn check_runnable(job: &Job) -> Result<()> {
             ("has no schedule, and runs all the time", "to restart it, pause and resume it".to_owned())
         }
         JobState::Undeclared => ("is declared by no node", "deploy it first".to_owned()),
-        JobState::Stopped => ("was stopped", format!("start it with `tumen actors restart child {name}`")),
         JobState::Held => {
             ("is held with all background work", "run `tumen effects release` first".to_owned())
         }

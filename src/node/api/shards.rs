@@ -5,13 +5,13 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 use tumen_actors::names::is_called_by_set;
 use tumen_core::names::Name;
-use tumen_core::names::children::shards::{COUNT_MAX, SetCommand, name_of};
+use tumen_core::names::children::shards::{COUNT_MAX, SetCommand, SetProgress, name_of};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::children::shards::Sets;
-use crate::node::children::shards::sets::{FOLLOW_EVERY, KnownSet, SetProgress};
+use crate::node::children::shards::sets::{FOLLOW_EVERY, KnownSet};
 use crate::shards::ShardSet;
 
 /// # Shards
@@ -50,7 +50,8 @@ impl Admin<'_> {
     }
 
     /// Stops all shards of a set and their children, until you call [`Self::resume_shards`] or set another count. The
-    /// set keeps all saved state and schedules, and remembers its count.
+    /// set keeps all saved state and schedules, and remembers its count. The pause survives deploys. For a sharded job, it
+    /// is the same pause as that of [`Self::pause_job`].
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -110,8 +111,8 @@ impl Admin<'_> {
     /// paused, so retry the call.
     pub async fn remove_shard_set(&self, set: impl AsRef<str>) -> Result<()> {
         let set = Name::new(set.as_ref())?;
-        let known = self.changeable(&set).await?;
-        if !self.node.inquiries().declarations.none_declares(&known.key).await {
+        self.changeable(&set).await?;
+        if !self.node.inquiries().declarations.collect().await.none_declares(&set, true) {
             return Err(Error::runtime_rejection(format!(
                 "a member declares the set {set}, or does not answer; nothing changed; deploy without it first"
             )));
@@ -197,7 +198,7 @@ impl Admin<'_> {
         if sets.get(set).is_none()
             && let Some(declared) = sets.declaration(set)
         {
-            sets.send(set, declared.creation()).await?;
+            sets.send(set, declared.set_creation()).await?;
         }
         sets.get(set).ok_or_else(|| sets.not_found(set))
     }

@@ -76,6 +76,11 @@ impl Node {
     /// # Ok(()) }
     /// ```
     ///
+    /// # Jobs that don't stop in time
+    /// If tumen had to abort a [job](crate::tasks::Job) during the stop, threads of that job may still be running, and tokio would
+    /// wait for them. So the process exits with the code 1 if it is still running 1 s after the node has stopped. No other
+    /// node starts the job before that.
+    ///
     /// # Who owns the signals
     /// A node handles no signals unless you call this method. From then on, SIGINT, SIGTERM and SIGHUP no longer
     /// terminate the process by default, **even after the method has returned or was cancelled**, because tokio never
@@ -95,6 +100,7 @@ impl Node {
     /// `tumen-cli`; it may change in every version.
     #[doc(hidden)]
     pub async fn run(&self, mut signals: Signals) -> Result<()> {
+        self.runtime().lease_guard().actor_tracker().jobs().own_process();
         loop {
             tokio::select! {
                 action = signals.next() => match action {

@@ -20,11 +20,12 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::key_rows::CopiedKey;
 use tumen_core::table::Row;
-use tumen_core::table::entities::Reminders;
+use tumen_core::table::entities::{Calendar, Reminders};
 use tumen_core::{ConfigVersion, Kind, PartitionId};
 
 use crate::error::{Error, Result};
 use crate::message::encode;
+use crate::names::schedules::read_cron;
 use crate::node::workers::partition_client::{PartitionClient, after_write};
 
 /// Number of times that the restore begins, if its entity's primary keeps changing.
@@ -181,12 +182,12 @@ impl Restorer {
         let now = self.partitions.runtime().lease_guard().clock().unix();
         let mut schedules = Vec::new();
         let mut origins = Vec::new();
-        for stored in reminders.skip_overdue(now) {
+        for stored in reminders.skip_overdue(Calendar { now, allows_plans: false, read_cron }) {
             let name = schedule_name(&stored);
             let kept = present.iter().find(|it| schedule_name(&it.name) == name);
             let fate = match kept {
                 _ if request.runs_overdue => ScheduleFate::RunsAgain,
-                Some(kept) if Some(kept) != reminders.get(&stored) => {
+                Some(kept) if !reminders.get(&stored).is_some_and(|own| own.has_times_of(kept)) => {
                     reminders.take(&stored);
                     reminders.insert(kept.clone());
                     // With the origin of the skipped run, its effects would get the ids of effects that have run.

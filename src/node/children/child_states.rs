@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tumen_actors::supervision::Reported;
 use tumen_actors::{maintenance_timer, task};
+use tumen_core::names::children::declared::pause::{self, Paused};
 use tumen_core::names::children::ending::{Cause, Note, Register};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{Name, directory_of};
@@ -75,7 +76,11 @@ pub(crate) async fn delete_kept(node: &Node, kind: &Kind, older_than: Duration) 
     let now = node.runtime().lease_guard().clock().unix();
     let age = u64::try_from(older_than.as_millis()).unwrap_or(u64::MAX);
     let ended_by = (age > 0).then(|| UnixMillis(now.0.saturating_sub(age)));
-    let orders = names.table().forest(|forest| forest.plan_deletion(kind, ended_by));
+    let records = names.table().select_meta(pause::KEY_PREFIX.as_bytes(), usize::MAX);
+    let paused: Vec<Name> =
+        records.iter().filter_map(|(_, meta)| Some(Paused::decode(&meta.value)?.name)).collect();
+    let is_paused = |name: &Name| paused.contains(name);
+    let orders = names.table().forest(|forest| forest.plan_deletion(kind, ended_by, is_paused));
 
     for orders in orders.chunks(DELETED_AT_ONCE) {
         let sent =

@@ -1,8 +1,8 @@
-//! The singletons that the members declare. Those of a boot never change, so a node keeps each answer.
+//! What this node's builder and the other members declare. The declarations of a boot never change, so a node requests them once.
 
+pub(crate) mod checks;
 mod hashes;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_actors::crashes::build_id;
-use tumen_core::names::children::jobs::JobForm;
-use tumen_core::names::children::shards;
-use tumen_core::names::{Name, Specification};
-use tumen_core::{Kind, NodeBoot};
+use tumen_actors::task;
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::names::children::commands::MemberFacts;
+use tumen_core::names::children::declared::{DeclaredWork, Facts, Program, Programs, Reconciler, Step};
+use tumen_core::names::{Name, Reason};
+use tumen_core::sorting::{CollectOrdered, SharedSort};
+use tumen_core::wire::stable_hash;
+use tumen_core::{NodeBoot, SortedMap, Version};
 
-use self::hashes::{hash_of, hash_of_set};
-use super::shards::DeclaredSet;
-use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::PeerQuery;
 
@@ -27,77 +28,160 @@ const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 
 const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// A singleton that the cluster should run.
-#[derive(Clone, Debug)]
-pub(crate) struct Singleton {
-    pub(crate) name: Name,
-    pub(crate) spec: Specification,
-    /// Its names in earlier versions of the program.
-    pub(crate) former_names: Vec<Name>,
-}
-
-/// A job that the cluster should run. It is also a [`Singleton`] or a [`DeclaredSet`].
-#[derive(Clone, Debug)]
-pub(crate) struct DeclaredJob {
-    pub(crate) name: Name,
-    /// The same text as the name.
-    pub(crate) kind: Kind,
-    pub(crate) form: JobForm,
-    /// The times of a scheduled job, for people.
-    pub(crate) times: Option<String>,
-}
-
-/// The part of a node that knows its own declarations, and collects those of the others.
+/// The part of a node that knows its own declarations, collects those of the others, and decides what follows from them.
 pub(crate) struct Declarations {
     cluster: ClusterClient,
-    own: Arc<Declared>,
-    jobs: Vec<DeclaredJob>,
-    others: Mutex<BTreeMap<NodeBoot, Arc<Declared>>>,
-    /// The declarations that this node does not apply, because they can't start.
-    held_back: Mutex<Vec<Name>>,
-    /// The singletons whose first request has not completed.
-    unrequested: Mutex<Vec<Name>>,
+    own: Arc<Program>,
+    statement: Vec<u8>,
+    others: Mutex<SortedMap<NodeBoot, Arc<Program>>>,
+    reconciler: Mutex<Reconciler>,
 }
 
-/// The singletons of one boot, each with a hash of its kind, arguments and placement.
-#[derive(Clone, Serialize, Deserialize)]
-struct Declared {
+/// The sent form of a [`Program`].
+#[derive(Serialize, Deserialize)]
+struct Statement {
     by: NodeBoot,
+    /// The names with the hashes of their declarations, for the keepers of 0.1.14.
     singletons: Vec<(Name, u64)>,
-    /// Tells the builds of the program apart. Empty for an older node.
-    #[serde(default)]
+    /// Tells the builds of the program apart.
     build: String,
     /// The setting `release`.
-    #[serde(default)]
     release: Option<String>,
-    /// It changes, so it counts only in a new answer.
-    #[serde(default)]
-    held_back: Vec<Name>,
+    work: Vec<DeclaredWork>,
 }
 
-impl Declared {
-    fn hash_of(&self, name: &Name) -> Option<u64> {
-        self.singletons.iter().find(|(declared, _)| declared == name).map(|(_, hash)| *hash)
+/// The facts that the reviews of all names share.
+pub(crate) struct Survey {
+    pub(crate) programs: Programs,
+    members: Vec<MemberFacts>,
+}
+
+impl Statement {
+    fn into_program(self) -> Program {
+        let release = stable_hash(format!("{} {:?}", self.build, self.release).as_bytes());
+        let work = self.work.into_iter().map(|work| (work.name.clone(), work)).collect_map();
+        Program { boot: self.by, release, work }
     }
 }
 
 impl Declarations {
-    pub(crate) fn new(
-        cluster: ClusterClient,
-        release: Option<String>,
-        singletons: &[Singleton],
-        sets: &[DeclaredSet],
-        jobs: Vec<DeclaredJob>,
-    ) -> Self {
+    pub(crate) fn new(cluster: ClusterClient, release: Option<String>, work: Vec<DeclaredWork>) -> Self {
         let by = cluster.runtime().id().clone();
-        let unrequested = Mutex::new(singletons.iter().map(|it| it.name.clone()).collect());
-        let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec)));
-        // A set goes by the key of its record, so that it is no singleton for any version.
-        let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(&it.spec, it.count)));
-        let singletons = singletons.chain(sets).collect();
-        let build = format!("{:016x}", build_id());
-        let own = Arc::new(Declared { by, singletons, build, release, held_back: Vec::new() });
-        Self { cluster, own, jobs, others: Mutex::default(), held_back: Mutex::default(), unrequested }
+        let singletons = work.iter().map(hashes::entry_of).collect();
+        let statement = Statement { by, singletons, build: format!("{:016x}", build_id()), release, work };
+        Self {
+            cluster,
+            statement: serde_json::to_vec(&statement).expect("text and numbers"),
+            own: Arc::new(statement.into_program()),
+            others: Mutex::default(),
+            reconciler: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn answer(&self) -> &[u8] {
+        &self.statement
+    }
+
+    pub(crate) fn own(&self) -> &Program {
+        &self.own
+    }
+
+    /// Returns whether this node or any member that it has asked declares a singleton with this name.
+    pub(crate) fn is_known_singleton(&self, name: &Name) -> bool {
+        let declares = |program: &Arc<Program>| program.work.get(name).is_some_and(|work| !work.is_set());
+        declares(&self.own) || self.others.lock().values().any(declares)
+    }
+
+    /// Returns the programs that this node knows, without a request.
+    pub(crate) fn known(&self) -> Programs {
+        let mut programs = Programs { known: vec![Arc::clone(&self.own)], ..Programs::default() };
+        // Without a lease, this node's list of members may be outdated.
+        let snapshot = self.cluster.snapshot().filter(|_| self.cluster.runtime().lease_guard().is_open());
+        let Some(snapshot) = snapshot else { return Programs { awaits_member: true, ..programs } };
+
+        let mut others = self.others.lock();
+        others.retain(|boot, _| snapshot.names(boot));
+        for member in snapshot.members.iter().filter(|member| member.status.may_serve()) {
+            if member.info.release() < Release::V0_2_0 {
+                programs.has_old_member = true;
+            } else if let Some(program) = others.get(member.id()) {
+                programs.known.push(Arc::clone(program));
+            } else if *member.id() != self.own.boot {
+                programs.awaits_member = true;
+            }
+        }
+        programs.known.shared_sort_by_key(|program| (program.boot.boot, program.boot.node.clone()));
+        programs
+    }
+
+    /// Requests the programs that this node is missing, and returns all that it knows then.
+    pub(crate) async fn collect(&self) -> Programs {
+        let members = self.cluster.snapshot().map(|snapshot| snapshot.members.clone()).unwrap_or_default();
+        let stating =
+            members.iter().filter(|it| it.status.may_serve() && it.info.release() >= Release::V0_2_0);
+        task::join_all(stating.map(|member| self.program_of(member.id()))).await;
+        self.known()
+    }
+
+    /// Returns whether a boot has this node's build, declarations and setting `release`. `None`: it doesn't respond.
+    pub(crate) async fn has_same_release(&self, boot: &NodeBoot) -> Option<bool> {
+        let snapshot = self.cluster.snapshot()?;
+        if *boot != self.own.boot && snapshot.member(boot.node.as_str())?.info.release() < Release::V0_2_0 {
+            return Some(false);
+        }
+
+        let other = self.program_of(boot).await?;
+        let is_alike = |own: &DeclaredWork| {
+            other.work.get(&own.name).is_some_and(|work| hashes::entry_of(work) == hashes::entry_of(own))
+        };
+        Some(other.release == self.own.release && self.own.work.values().all(is_alike))
+    }
+
+    async fn program_of(&self, boot: &NodeBoot) -> Option<Arc<Program>> {
+        if *boot == self.own.boot {
+            return Some(Arc::clone(&self.own));
+        }
+        if !self.others.lock().contains_key(boot) {
+            let statement: Statement =
+                self.cluster.ask_json(&boot.node, PeerQuery::Singletons, &[], RESPONSE_WITHIN).await?;
+            self.others.lock().insert(statement.by.clone(), Arc::new(statement.into_program()));
+        }
+        self.others.lock().get(boot).cloned()
+    }
+
+    pub(crate) fn survey(&self) -> Survey {
+        Survey { programs: self.known(), members: self.cluster.runtime().names().member_facts() }
+    }
+
+    /// Returns the next step for a name. See [`Facts::leads_in`].
+    pub(crate) fn review(&self, name: &Name, survey: &Survey, leads_in: Option<Version>) -> Step {
+        let runtime = self.cluster.runtime();
+        let facts = Facts {
+            now: runtime.lease_guard().now(),
+            node: &self.own.boot,
+            leads_in,
+            records: runtime.names().table(),
+            programs: &survey.programs,
+            members: &survey.members,
+            is_restoring: runtime.lease_guard().restore_pause().blocks_timers(),
+        };
+        self.reconciler.lock().review(name, &facts)
+    }
+
+    /// Returns whether the primary of a name's directory is about to change it, as far as this node can tell.
+    pub(crate) fn expects_change(&self, name: &Name) -> bool {
+        let survey = self.survey();
+        survey.programs.awaits_member || self.review(name, &survey, None).is_change()
+    }
+
+    pub(crate) fn handle_exit(&self, name: &Name, reason: &Reason) {
+        let now = self.cluster.runtime().lease_guard().now();
+        let programs = self.known();
+        self.reconciler.lock().handle_exit(now, name, reason, &programs);
+    }
+
+    pub(crate) fn forget_names(&self, is_wanted: impl Fn(&Name) -> bool) {
+        self.reconciler.lock().retain(|name| self.own.work.contains_key(name) || is_wanted(name));
     }
 
     /// Waits until messages to the builder's singletons find their names. A stalled directory must not keep the program from
@@ -105,136 +189,16 @@ impl Declarations {
     pub(crate) async fn wait_for_names(&self) {
         let deadline = Instant::now() + NAMES_WITHIN;
         let names = self.cluster.runtime().names();
-        let is_missing =
-            |name: &Name| names.table().claim(name).is_none() && names.aliases().get(name).is_none();
-        while Instant::now() < deadline && self.unrequested.lock().iter().any(is_missing) {
-            tokio::time::sleep(CHECK_NAMES_EVERY).await;
-        }
-    }
+        let is_awaited = |name: &Name| {
+            names.table().claim(name).is_none()
+                && names.aliases().get(name).is_none()
+                && self.expects_change(name)
+        };
 
-    /// Notes that this node has requested the singleton, so that [`Self::wait_for_names`] no longer waits for it.
-    pub(crate) fn set_requested(&self, name: &Name) {
-        self.unrequested.lock().retain(|it| it != name);
-    }
-
-    pub(crate) fn answer(&self) -> Vec<u8> {
-        let held_back = self.held_back.lock().clone();
-        serde_json::to_vec(&Declared { held_back, ..Declared::clone(&self.own) }).expect("text and numbers")
-    }
-
-    pub(crate) fn set_held_back(&self, name: &Name, is_held_back: bool) {
-        let mut held_back = self.held_back.lock();
-        held_back.retain(|it| it != name);
-        if is_held_back {
-            held_back.push(name.clone());
-        }
-    }
-
-    pub(crate) fn jobs(&self) -> &[DeclaredJob] {
-        &self.jobs
-    }
-
-    pub(crate) fn job(&self, name: &Name) -> Option<&DeclaredJob> {
-        self.jobs.iter().find(|job| job.name == *name)
-    }
-
-    pub(crate) fn is_own(&self, name: &Name) -> bool {
-        self.own.hash_of(name).is_some()
-    }
-
-    /// Returns the members that declare this name, if all have answered.
-    pub(crate) async fn declarers_of(&self, name: &Name) -> Option<Vec<NodeBoot>> {
-        let members = self.of_members().await?;
-        Some(members.iter().filter(|it| it.hash_of(name).is_some()).map(|it| it.by.clone()).collect())
-    }
-
-    /// Returns whether it is certain that no member declares this name in another way than this node.
-    pub(crate) async fn all_agree_on(&self, name: &Name) -> bool {
-        let Some(members) = self.of_members().await else { return false };
-        let own = self.own.hash_of(name);
-        members.iter().all(|member| member.hash_of(name).is_none_or(|hash| Some(hash) == own))
-    }
-
-    /// Returns the member that has started first among those that declare this name as this node does.
-    pub(crate) async fn eldest_alike(&self, name: &Name) -> Option<NodeBoot> {
-        let members = self.of_members().await?;
-        let own = self.own.hash_of(name);
-        let alike = members.iter().filter(|member| member.hash_of(name) == own).map(|member| &member.by);
-        alike.min_by_key(|id| (id.boot, id.node.clone())).cloned()
-    }
-
-    /// Returns false if a member declares this name in another way than this node, or the eldest holds it back.
-    pub(crate) async fn may_apply_soon(&self, name: &Name) -> bool {
-        let Some(eldest) = self.eldest_alike(name).await else { return true };
-        if !self.all_agree_on(name).await {
-            return false;
-        }
-        if eldest == self.own.by {
-            return !self.held_back.lock().contains(name);
-        }
-        let response: Option<Declared> =
-            self.cluster.ask_json(&eldest.node, PeerQuery::Singletons, &[], RESPONSE_WITHIN).await;
-        response.is_none_or(|response| !response.held_back.contains(name))
-    }
-
-    /// Returns whether a boot has this node's build, declarations and setting `release`. `None`: it doesn't answer.
-    pub(crate) async fn has_same_release(&self, boot: &NodeBoot) -> Option<bool> {
-        if *boot == self.own.by {
-            return Some(true);
-        }
-        let other = self.of_boot(boot).await?;
-        let declares_all = self.own.singletons.iter().all(|it| other.singletons.contains(it));
-        Some(other.build == self.own.build && other.release == self.own.release && declares_all)
-    }
-
-    /// Returns whether it is certain that a member declares this name.
-    pub(crate) async fn some_declares(&self, name: &Name) -> bool {
-        let Some(members) = self.of_members().await else { return false };
-        members.iter().any(|member| member.hash_of(name).is_some())
-    }
-
-    /// Returns whether it is certain that no member declares this name.
-    pub(crate) async fn none_declares(&self, name: &Name) -> bool {
-        let Some(members) = self.of_members().await else { return false };
-        members.iter().all(|member| member.hash_of(name).is_none())
-    }
-
-    /// Returns the declarations of the members that serve. `None` if a member is silent, or this node is
-    /// isolated.
-    async fn of_members(&self) -> Option<Vec<Arc<Declared>>> {
-        let snapshot = self.cluster.snapshot()?;
-        if !self.cluster.runtime().lease_guard().is_open() {
-            return None;
-        }
-        self.others.lock().retain(|boot, _| snapshot.names(boot));
-
-        let mut all = vec![Arc::clone(&self.own)];
-        for member in &snapshot.members {
-            if member.status.may_serve() && *member.id() != self.own.by {
-                all.push(self.of_boot(member.id()).await?);
+        for work in self.own.work.values().filter(|work| !work.is_set()) {
+            while Instant::now() < deadline && is_awaited(&work.name) {
+                tokio::time::sleep(CHECK_NAMES_EVERY).await;
             }
         }
-        Some(all)
     }
-
-    async fn of_boot(&self, boot: &NodeBoot) -> Option<Arc<Declared>> {
-        if !self.others.lock().contains_key(boot) {
-            let declared: Declared =
-                self.cluster.ask_json(&boot.node, PeerQuery::Singletons, &[], RESPONSE_WITHIN).await?;
-            self.others.lock().insert(declared.by.clone(), Arc::new(declared));
-        }
-        self.others.lock().get(boot).cloned()
-    }
-}
-
-/// Rejects a name that the builder uses twice.
-pub(crate) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton]) -> Result<()> {
-    for (at, DeclaredSet { name, .. }) in sets.iter().enumerate() {
-        if sets[..at].iter().any(|it| it.name == *name) || singletons.iter().any(|it| it.name == *name) {
-            return Err(Error::Registration(format!(
-                "the name {name} is taken by another set of shards or a singleton; choose another one"
-            )));
-        }
-    }
-    Ok(())
 }

@@ -20,6 +20,7 @@ use tumen_actors::task::boxed_in_place;
 use tumen_actors::trace::{self, Step};
 use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::{CallChain, child_label};
+use tumen_core::names::children::declared::pause::Paused;
 use tumen_core::names::children::shards;
 use tumen_core::names::children::specification::Spec;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Specification};
@@ -150,7 +151,7 @@ impl NameClient {
         Ok(found.map(|found| registration(name.clone(), found)))
     }
 
-    /// Names the missing labels in place of the timeout of a start.
+    /// Names the missing labels in place of the timeout of a start, and a pause in place of a rejection.
     pub(crate) fn explain_start(&self, name: &Name, error: Error) -> Error {
         if matches!(error, Error::Name(NameFailure::StartTimeout))
             && let Some(child) = self.child_info(name)
@@ -158,6 +159,13 @@ impl NameClient {
         {
             return Error::ChildWaits(format!(
                 "the child {name} waits for a node: {reason}; it starts when one joins; terminate it if it should not run"
+            ));
+        }
+        if matches!(error, Error::Name(NameFailure::Refused(_)))
+            && Paused::read(self.names().table(), name).is_some()
+        {
+            return Error::invalid(format!(
+                "the singleton {name} is paused; nothing changed; `tumen singletons resume {name}` starts it again"
             ));
         }
         error

@@ -13,22 +13,21 @@ mod trials;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tumen_core::names::Name;
 
 use self::first_partition::awaited_partition;
-pub(crate) use self::own_failures::{report_own_failures, unfit_hosts};
+pub(crate) use self::own_failures::report_own_failures;
 use self::trials::Trials;
 use super::rollout_blockers::{RolloutBlocker, STEADY_FOR, failing_worker, untried_workers};
 use crate::node::handle::Node;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Checks the actors from the first probe on, until they have passed. `singletons` are those of the builder.
-pub(crate) async fn follow(node: Node, singletons: Vec<Name>) {
+/// Checks the actors from the first probe on, until they have passed.
+pub(crate) async fn follow(node: Node) {
     let rollout = &node.readiness().rollout;
     rollout.probed.notified().await;
 
-    let mut trials = Trials::new(&node, singletons);
+    let mut trials = Trials::new(&node);
     let probed_at = Instant::now();
     let mut steady_since = probed_at;
     loop {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tumen_actors::maintenance_timer;
 use tumen_actors::transport::LaneError;
 use tumen_core::cluster::health::skewed_clocks;
+use tumen_core::schedules::SKEW_MAX_MS;
 use tumen_core::{NodeName, UnixMillis};
 
 use crate::node::membership::cluster_client::ClusterClient;
@@ -44,8 +45,12 @@ impl RoundTrips {
     /// Measures the connected nodes in turn, until it is cancelled.
     pub(crate) async fn measure(self: Arc<Self>, has_http_port: bool) {
         let mut last = None;
+        let clock = self.cluster.runtime().lease_guard().clock();
+        let mut read = (Instant::now(), clock.unix());
         loop {
             maintenance_timer::sleep(if has_http_port { MEASURE_EVERY } else { COMPARE_EVERY }).await;
+            log_step(std::mem::replace(&mut read, (Instant::now(), clock.unix())), read);
+
             let peers = self.forget_disconnected();
             last = peers.iter().find(|peer| Some(*peer) > last.as_ref()).or_else(|| peers.first()).cloned();
             if let Some(peer) = &last {
@@ -96,5 +101,19 @@ impl RoundTrips {
         let peers: Vec<NodeName> = sessions.into_iter().map(|session| session.peer.node).collect();
         self.latest.lock().retain(|peer, _| peers.contains(peer));
         peers
+    }
+}
+
+/// Logs a step of the wall clock between two readings. A step of all nodes' clocks shows in no comparison.
+fn log_step(before: (Instant, UnixMillis), after: (Instant, UnixMillis)) {
+    let expected = before.1.0.saturating_add((after.0 - before.0).as_millis() as u64);
+    let step_ms = after.1.0.abs_diff(expected);
+    if step_ms > SKEW_MAX_MS {
+        let direction = if after.1.0 > expected { "forward" } else { "back" };
+        tracing::warn!(
+            direction,
+            seconds = step_ms / 1000,
+            "wall clock has jumped, finished runs are not repeated"
+        );
     }
 }

@@ -61,7 +61,7 @@ impl PeerQueryHandler {
         match question {
             PeerQuery::Load => reply.send(self.loads.own().to_string().as_bytes()),
             PeerQuery::Ping => reply.send(&clock.unix().0.to_be_bytes()),
-            PeerQuery::Singletons => reply.send(&self.declarations.answer()),
+            PeerQuery::Singletons => reply.send(self.declarations.answer()),
             PeerQuery::Work => {
                 task::spawn(async move {
                     reply.send(&serde_json::to_vec(&self.load_surveys.own()).unwrap_or_default());

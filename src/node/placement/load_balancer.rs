@@ -21,7 +21,6 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::load::{Balancer, MovableUnit, Proposal, SURVEY_EVERY};
 
 use crate::error::Result;
-use crate::node::deploys::rollout::unfit_hosts;
 use crate::node::handle::Node;
 
 /// Pauses after moves that failed, or that didn't bring the cluster to rest.
@@ -87,7 +86,7 @@ pub(crate) fn hosts(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
 pub(crate) async fn propose(node: &Node, balancer: &Balancer, snapshot: &Snapshot) -> Proposal {
     let moves_primaries = node.config().rebalance == RebalancePolicy::Auto
         && !node.runtime().failed_starts().values().any(FailedStartsReport::has_worker_down);
-    node.names().mover().propose(balancer, snapshot, moves_primaries, &unfit_hosts(node)).await
+    node.names().mover().propose(balancer, snapshot, moves_primaries).await
 }
 
 fn is_in_charge(node: &Node) -> bool {

@@ -54,11 +54,8 @@ pub(super) fn read(expression: &str) -> Result<Reading, CronError> {
     if (count == 7 || count == 6 && has_question_mark)
         && let Some(reason) = two_numberings(fields[WEEKDAY])
     {
-        if count == 6 {
-            // Spring has this form too, and counts as Vixie cron does.
-            return Ok(Reading { cron: plain, remark: Some(Remark::Doubtful(reason)) });
-        }
-        if !has_question_mark {
+        // Spring has the form with six fields too, and counts as Vixie cron does.
+        if count == 6 || !has_question_mark {
             return Ok(Reading { cron: plain, remark: Some(Remark::Rejected(reason)) });
         }
         fields[WEEKDAY].clone_into(&mut split[WEEKDAY]);
@@ -67,7 +64,7 @@ pub(super) fn read(expression: &str) -> Result<Reading, CronError> {
     }
 
     let both = parser().dom_and_dow(true).build().parse(&split.join(" "))?;
-    Ok(combine_days(plain, both, fields[DAY], fields[WEEKDAY]))
+    Ok(combine_days(plain, both, &fields, count > 5))
 }
 
 fn parser() -> CronParserBuilder {
@@ -105,7 +102,8 @@ fn two_numberings(field: &str) -> Option<String> {
 }
 
 /// Chooses between the readings in which either day field matches, and in which both do.
-fn combine_days(either: Cron, both: Cron, day: &str, weekday: &str) -> Reading {
+fn combine_days(either: Cron, both: Cron, fields: &[&str], has_seconds: bool) -> Reading {
+    let (day, weekday) = (fields[DAY], fields[WEEKDAY]);
     let either_days = Days::of(&either);
     let both_days = Days::of(&both);
     if either_days == both_days {
@@ -121,6 +119,13 @@ fn combine_days(either: Cron, both: Cron, day: &str, weekday: &str) -> Reading {
         format!(
             "it runs every day if either {day} or {weekday} has to match, and on fewer days if both have to; \
              write * for a field with all days"
+        )
+    } else if has_seconds {
+        let with_plus = format!("{} +{}", fields[..WEEKDAY].join(" "), fields[WEEKDAY..].join(" "));
+        format!(
+            "Spring needs a day to match both {day} and {weekday}, and Vixie cron only one of them; write \"{with_plus}\" for both, \
+             or the five fields \"{}\" for either",
+            fields[1..=WEEKDAY].join(" ")
         )
     } else {
         return Reading { cron: either, remark: None };

@@ -61,6 +61,7 @@ fn an_expression_with_one_meaning_has_the_plain_reading() {
         "0 0 1,15 * MON",
         "0 0 1-31/2 * MON",
         "0 0 1-7 * +MON",
+        "0 0 9 1-7 * +MON",
         "0 0 */2 * *",
         "0 0 1-31 * *",
         "0 0 * * MON-SUN/2",
@@ -86,10 +87,14 @@ fn an_expression_with_one_meaning_has_the_plain_reading() {
 #[test]
 fn two_meanings_are_both_shown_and_the_plain_one_stays_available() {
     let both = "2-6 is TUE,WED,THU,FRI,SAT if Sunday is 0, and MON,TUE,WED,THU,FRI in Quartz";
-    assert!(matches!(remark("0 0 12 ? * 2-6"), Some(Remark::Doubtful(reason)) if reason.contains(both)));
-    assert_eq!(days("0 0 12 ? * 2-6"), "Fri1 Sat2 Tue5 Wed6 Thu7 Fri8");
 
     for (expression, cause, plain) in [
+        ("0 0 12 ? * 2-6", both, "Fri1 Sat2 Tue5"),
+        (
+            "0 0 9 1-7 * MON",
+            r#""0 0 9 1-7 * +MON" for both, or the five fields "0 9 1-7 * MON""#,
+            "Fri1 Sat2 Sun3",
+        ),
         ("0 0 12 * * 2-6 *", both, "Fri1 Sat2 Tue5"),
         ("0 0 12 1/1 * 2-6 *", both, "Fri1 Sat2 Sun3"),
         ("0 9 1-31 * 1-5", "every day if either", "Fri1 Sat2 Sun3"),

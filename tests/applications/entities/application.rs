@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each of the two programs uses a part")]
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -53,7 +54,11 @@ impl Entity for Account {
 
     async fn on_reminder(&mut self, name: &str, cx: &mut EntityContext<Self>) -> Result<()> {
         self.total += 100;
-        if name == "flaky" && cx.entity::<Self>("tries").call(add(1)).await? < 3 {
+        // Only an explicit key makes a retry count again.
+        static TRIES: AtomicU32 = AtomicU32::new(0);
+        let key = tumen::IdempotencyKey::new(TRIES.fetch_add(1, Ordering::Relaxed).to_string()).ok();
+        let options = tumen::CallOptions { idempotency_key: key, ..Default::default() };
+        if name == "flaky" && cx.entity::<Self>("tries").call_with(add(1), options).await? < 3 {
             return Err(Error::rejected("not yet"));
         }
         Ok(())

@@ -56,12 +56,35 @@ async fn health_names_a_singleton_that_no_member_declares() {
     Version { singletons: 0, ..Version::FIRST }.deploy(&cluster).await;
     sleep(6 * SECOND).await;
     let health = request(&cluster, "GET /health/cluster", "").await;
-    assert!(health.contains("actor_undeclared") && health.contains("singletons stop old/0"), "{health}");
+    assert!(health.contains("actor_undeclared") && health.contains("singletons remove old/0"), "{health}");
     assert!(!health.contains("by-a-call") && !health.contains("more of its kind"), "{health}");
 
-    cluster.node(0).terminate_child("old/0").await.unwrap();
+    cluster.node(0).admin().remove_singleton("old/0").await.unwrap();
     sleep(6 * SECOND).await;
     assert!(!request(&cluster, "GET /health/cluster", "").await.contains("actor_undeclared"));
+}
+
+#[tokio::test]
+async fn a_stopped_singleton_keeps_its_state_until_it_is_removed() {
+    let cluster = TestCluster::new(3).seed(2).disks().start(Version::FIRST.setup()).await;
+    assert_eq!(draw(&cluster, "old/0").await, 1);
+    assert_fails(cluster.node(0).admin().remove_singleton("old/0").await, "declare");
+    cluster.node(0).terminate_child("old/0").await.unwrap();
+    Version::FIRST.deploy(&cluster).await;
+    sleep(6 * SECOND).await;
+    let health = request(&cluster, "GET /health/cluster", "").await;
+    assert!(health.contains("actor_stopped") && health.contains("singletons resume old/0"), "{health}");
+    assert_fails(cluster.node(0).start_child::<Tickets>("old/0", "first".into()).await, "is paused");
+
+    request(&cluster, "POST /singletons/old%2F0/resume", "").await;
+    sleep(SECOND).await;
+    assert_eq!(draw(&cluster, "old/0").await, 2);
+
+    cluster.node(0).terminate_child("old/0").await.unwrap();
+    request(&cluster, "POST /singletons/old%2F0/remove", "").await;
+    cluster.node(0).admin().resume_singleton("old/0").await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(draw(&cluster, "old/0").await, 1);
 }
 
 /// Defines a version of the kind `feed`, which shows its arguments.

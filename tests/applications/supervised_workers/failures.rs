@@ -108,7 +108,12 @@ async fn a_handler_does_not_continue_beside_its_successor() {
         node.call_with("k", Add(1, Act::Nothing), patiently(&node)).await.unwrap();
         let ticks = noted("tick");
         cluster.heal();
-        until("the replaced workers stop", || noted("plain stopped") >= 2).await;
+        until("the node has a lease", || cluster.node(primary).not_ready().is_none()).await;
+        assert_eq!(
+            noted("plain stopped"),
+            usize::from(is_handing_over),
+            "a replaced worker has run its hook"
+        );
         sleep(SECOND).await;
         assert_eq!(noted("tick"), ticks, "{is_handing_over}");
         cluster.assert_invariants();

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use tokio::time::sleep;
-use tumen::tasks::RunOutcome;
+use tumen::tasks::{JobForm, JobState, RunOutcome};
 use tumen::testing::TestCluster;
 
 use crate::SECOND;
@@ -49,6 +49,22 @@ impl Operator {
         let admin = node.admin();
         let job = if is_paused { admin.pause_job("job").await } else { admin.resume_job("job").await };
         job.unwrap().is_paused
+    }
+
+    /// Pauses or resumes the job with the commands for its singleton or its set. Returns whether it is paused afterwards.
+    pub(super) async fn toggle_in_other_ways(&self, cluster: &TestCluster, is_paused: bool) -> bool {
+        let node = cluster.any_node();
+        let admin = node.admin();
+        let job = admin.job("job").unwrap();
+        match (job.form, is_paused) {
+            // Stopping a singleton that no member declares would delete it.
+            _ if job.state == JobState::Undeclared => return is_paused,
+            (JobForm::Sharded, false) => drop(admin.pause_shards("job").await.unwrap()),
+            (JobForm::Sharded, true) => drop(admin.resume_shards("job").await.unwrap()),
+            (_, false) => node.terminate_child("job").await.unwrap(),
+            (_, true) => admin.resume_singleton("job").await.unwrap(),
+        }
+        !is_paused
     }
 
     pub(super) async fn request_run(&self, cluster: &TestCluster) {

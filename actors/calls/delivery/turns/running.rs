@@ -145,7 +145,7 @@ impl Turn<'_> {
         let handled = {
             // A query runs inside `begin`, so `begin` has to be part of the supervised future too.
             let handler = pin!(async {
-                let outer = delivery.outer();
+                let outer = delivery.outer().map(call_chain::nested::Outer::without_release);
                 let callers = &delivery.callers;
                 let request = Request {
                     message: delivery.message,

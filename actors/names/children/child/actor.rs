@@ -9,6 +9,7 @@
 //! hooks.
 
 mod batches;
+mod job;
 mod tasks;
 
 use std::panic::AssertUnwindSafe;
@@ -174,11 +175,19 @@ impl ChildActor {
             Ok(state) => state,
             Err(error) => return ChildExit::NotStarted(error.to_string()),
         };
-        on_started();
 
-        let served =
-            call_chain::scope(state.label.clone(), CallChain::EMPTY, self.serve(&receiver, &mut state));
-        let result = match catch_crash(call_chain::fenced(fence, served)).await {
+        let result = match &self.control.job {
+            // A start that waits for a restore keeps its name as any other child does.
+            Some(job) if state.deferred.is_none() => {
+                Box::pin(self.serve_job(job, self.serve_in_scope(&receiver, &mut state, fence), on_started))
+                    .await
+            }
+            _ => {
+                on_started();
+                self.serve_in_scope(&receiver, &mut state, fence).await
+            }
+        };
+        let result = match result {
             Ok(next) => catch_crash(Box::pin(self.end(&mut state, fence, next))).await,
             Err(error) => Err(error),
         };
@@ -187,6 +196,16 @@ impl ChildActor {
         drop(receiver);
         drop(catch_panic(|| drop(state)));
         ChildExit::Exited(result.map_or_else(|error| Exit::Failed(error.to_string()), |()| Exit::Normal))
+    }
+
+    fn serve_in_scope<'a>(
+        &'a self,
+        receiver: &'a Receiver<ChildMsg>,
+        state: &'a mut ChildState,
+        fence: u128,
+    ) -> impl Future<Output = Result<Next, Crash>> + 'a {
+        let served = call_chain::scope(state.label.clone(), CallChain::EMPTY, self.serve(receiver, state));
+        catch_crash(call_chain::fenced(fence, served))
     }
 
     async fn begin(&self, start_info: ChildStartInfo) -> Result<ChildState, Crash> {
@@ -356,7 +375,9 @@ impl ChildActor {
         let reason = match supervised.run(HandlerKind::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handover_state = Bytes::new();
-                supervised.actor_tracker().own_starts().handle_started(&self.kind, &self.name);
+                if self.control.job.is_none() {
+                    supervised.actor_tracker().own_starts().handle_started(&self.kind, &self.name);
+                }
                 self.tasks.handle_owner_started();
                 Box::pin(self.handovers.handle_started(&self.name)).await;
                 return Ok(host);

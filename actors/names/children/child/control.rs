@@ -12,12 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::names::FencingToken;
 use tumen_core::names::children::running_children::ChildStartError;
+use tumen_core::names::{FencingToken, Name};
 
 use super::JobKind;
 use super::offers::Offers;
 use crate::supervision::SupervisedInstance;
+use crate::supervision::jobs::JobInstance;
 
 /// A moving child keeps starting queued messages for this long. The rest are returned to their senders, which pass them
 /// to the next instance.
@@ -67,15 +68,24 @@ pub(crate) struct ChildControl {
     node_deadline: NodeDeadline,
     /// Set if the child runs a job: the time for its function to return.
     job_stop_limit: Option<Duration>,
+    pub(crate) job: Option<JobInstance>,
+}
+
+impl Drop for ChildControl {
+    fn drop(&mut self) {
+        self.job.iter().for_each(JobInstance::handle_exited);
+    }
 }
 
 impl ChildControl {
     pub(crate) fn new(
+        name: &Name,
         supervised: SupervisedInstance,
         node_deadline: NodeDeadline,
         job: Option<JobKind>,
     ) -> Self {
         Self {
+            job: job.map(|_| supervised.actor_tracker().jobs().add(name.clone(), supervised.clone())),
             supervised,
             outcome: Mutex::default(),
             fence: OnceLock::new(),
@@ -105,6 +115,10 @@ impl ChildControl {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.backlog_until.get().is_some()
+    }
+
+    pub(super) fn is_node_stopping(&self) -> bool {
+        self.node_deadline.0.get().is_some()
     }
 
     pub(super) fn may_begin_handler(&self) -> bool {

@@ -67,6 +67,7 @@ impl Mover {
                 }
             }
 
+            self.hold_back_unfit(&mut moves);
             if !moves.is_empty() {
                 let outcome = self.carry_out(moves).await;
                 if outcome.moved > 0 {

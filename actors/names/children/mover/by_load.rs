@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{Kind, NodeBoot, NodeName};
+use tumen_core::ids::NodeBoot;
 use tumen_core::load::{Balancer, LoadMove, MovableUnit, Proposal, Surroundings};
 use tumen_core::names::Name;
 use tumen_core::names::children::commands::fitting_hosts;
@@ -21,14 +21,8 @@ impl Mover {
         Pins::of(self.configuration.view().configuration(), &snapshot.members)
     }
 
-    /// Plans the moves for the loads that a balancer has seen. No child goes to a node for which its kind `is_unfit`.
-    pub async fn propose(
-        &self,
-        balancer: &Balancer,
-        snapshot: &Snapshot,
-        moves_primaries: bool,
-        is_unfit: &(dyn Fn(&NodeName, &Kind) -> bool + Sync),
-    ) -> Proposal {
+    /// Plans the moves for the loads that a balancer has seen. No child goes to a node that is unfit for its kind.
+    pub async fn propose(&self, balancer: &Balancer, snapshot: &Snapshot, moves_primaries: bool) -> Proposal {
         let mut children: Vec<_> = balancer.children().filter_map(|name| self.facts_of(name)).collect();
         if !children.is_empty() {
             // A child in a long call would decline its move, so others go in its place.
@@ -38,7 +32,8 @@ impl Mover {
 
         let mut members = member_facts(snapshot);
         for member in &mut members {
-            member.kinds.retain(|kind| !is_unfit(&member.node.node, kind));
+            let unfit = self.table.start_log().unfit_kinds(&member.node);
+            member.kinds.retain(|kind| !unfit.contains(kind));
         }
 
         balancer.propose(&Surroundings {

@@ -68,7 +68,9 @@ impl Mover {
 
         let goal = if self.rebalance_after.is_some() { Goal::Even } else { Goal::Placed };
         let mut moves = self.plan(&members, &self.table.child_facts(|_| true), goal);
-        moves.retain(|planned| planned.from == self.link.me);
+        moves.retain(|planned| {
+            planned.from == self.link.me && !self.children.is_withheld(&planned.order.name)
+        });
         moves
     }
 

@@ -1,7 +1,7 @@
 //! Keeps optional moves, which nothing forces, from doing harm.
 //!
 //! ```text
-//!  members that have stayed ─▶ idle children first ─▶ no kind with a child that runs nowhere ─▶ offers to the children
+//!  members that have stayed ─▶ idle children first ─▶ no unfit node ─▶ no kind with a child that runs nowhere ─▶ offers to the children
 //! ```
 
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ pub(crate) struct Memory {
     accepts_since: SortedMap<NodeBoot, Instant>,
     /// The last child that did not run again after an optional move.
     down: Option<Name>,
-    /// For each job that this node declares, the members that are known to declare its present form.
+    /// For each job, the members that are known to declare its present form.
     job_hosts: SortedMap<Kind, Vec<NodeBoot>>,
 }
 
@@ -125,8 +125,16 @@ impl Mover {
 
     /// Sets the members that can run a job's children. During a deploy, others announce the job's kind with another form, and a
     /// move to them would only interrupt a child.
-    pub fn set_job_hosts(&self, job: &Kind, hosts: Vec<NodeBoot>) {
-        self.memory.lock().job_hosts.insert(job.clone(), hosts);
+    pub fn set_job_hosts(&self, hosts: SortedMap<Kind, Vec<NodeBoot>>) {
+        self.memory.lock().job_hosts = hosts;
+    }
+
+    /// Removes the moves to nodes on which their kinds have last failed to start.
+    pub(super) fn hold_back_unfit(&self, moves: &mut Vec<Move>) {
+        let start_log = self.table.start_log();
+        moves.retain(|planned| {
+            planned.order.to.as_ref().is_none_or(|to| start_log.unfit(&planned.kind, to).is_none())
+        });
     }
 
     /// Removes the moves of each kind that has recently lost a handover. Returns such a kind.

@@ -1,12 +1,29 @@
 //! Reads the children for the mover.
 
+use parking_lot::MutexGuard;
 use tumen_core::names::children::planner::ChildFacts;
+use tumen_core::names::children::start_log::StartLog;
 use tumen_core::names::children::{handover, shards};
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Specification, directory_of};
 
-use super::{NameEntry, NameTable};
+use super::{NameEntry, NameTable, ShardState, Step};
 
 impl NameTable {
+    /// Returns what this node knows about failed starts. Don't read the table while you hold the result.
+    pub fn start_log(&self) -> MutexGuard<'_, StartLog> {
+        self.shared.start_log.lock()
+    }
+
+    /// Follows a step that is about to be applied.
+    pub(super) fn record_starts(&self, shard: &ShardState, step: &Step) {
+        let before = |name: &Name| {
+            let entry = shard.entries.get(name)?;
+            Some((entry.number, entry.child()?))
+        };
+        let mut start_log = self.start_log();
+        step.changes.iter().for_each(|change| start_log.handle_change(change, before));
+    }
+
     /// Returns the number and the stage of a child's present instance.
     pub(crate) fn child_status(&self, name: &Name) -> Option<(FencingToken, ChildStatus)> {
         self.read(directory_of(name), |shard| {
@@ -64,7 +81,9 @@ impl NameTable {
     }
 
     /// Returns whether any entry is wanted.
-    pub(crate) fn has_entry(&self, is_wanted: impl Fn(&NameEntry) -> bool) -> bool {
-        self.shared.shards.iter().any(|shard| shard.inner.read().entries.values().any(&is_wanted))
+    pub(crate) fn has_entry(&self, is_wanted: impl Fn(&Name, &NameEntry) -> bool) -> bool {
+        let has_wanted =
+            |shard: &ShardState| shard.entries.iter().any(|(name, entry)| is_wanted(name, entry));
+        self.shared.shards.iter().any(|shard| has_wanted(&shard.inner.read()))
     }
 }

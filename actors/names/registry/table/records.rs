@@ -5,16 +5,14 @@ use std::ops::Bound;
 use bytes::Bytes;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::names::children::declaration::{self, Declaration};
+use tumen_core::names::children::records::Records;
 use tumen_core::names::children::saved::{self, Saved};
 use tumen_core::names::registry::directory::{DirectoryEvent, NAMES_MAX};
 use tumen_core::names::registry::fences::Fences;
 use tumen_core::names::registry::meta::META_MAX;
-use tumen_core::names::{ActorAddress, FencingToken, Name, directories, directory_of};
+use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, directories, directory_of};
 
 use super::NameTable;
-
-/// Number of successive renames that are followed.
-const RENAMES_MAX: usize = 16;
 
 /// The utilisation of the fullest directories, from 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
@@ -86,19 +84,24 @@ impl NameTable {
 
     /// Returns all such records of a directory.
     pub fn declarations(&self, directory: PartitionId) -> Vec<Declaration> {
-        let prefix = declaration::KEY_PREFIX.as_bytes();
+        let found = self.meta_under(directory, declaration::KEY_PREFIX);
+        found.iter().filter_map(|(_, meta)| Declaration::read(Some(meta))).collect()
+    }
+
+    /// Returns the metadata of one directory whose keys have this prefix, including internal records.
+    pub fn meta_under(&self, directory: PartitionId, prefix: &str) -> Vec<(Name, Meta)> {
+        let prefix = prefix.as_bytes();
         let found = self.read(directory, |shard| {
             let following = shard.meta.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             let records = following.take_while(|(key, _)| key.as_bytes().starts_with(prefix));
-            records.filter_map(|(_, meta)| Declaration::read(Some(meta))).collect()
+            records.map(|(key, meta)| (key.clone(), meta.clone())).collect()
         });
         found.unwrap_or_default()
     }
 
     /// Returns the names that a singleton has had since this one, in order.
     pub fn later_names(&self, name: &Name) -> Vec<Name> {
-        let next = |name: &Name| self.declaration(name)?.renamed_to;
-        std::iter::successors(next(name), next).take(RENAMES_MAX).collect()
+        declaration::later_names(self, name)
     }
 
     /// Returns an event as [`with_token`] does.
@@ -107,6 +110,24 @@ impl NameTable {
         | DirectoryEvent::Updated { name, .. }
         | DirectoryEvent::Unregistered { name, .. }) = event;
         self.read(directory_of(name), |shard| with_token(&shard.fences, event))
+    }
+}
+
+impl Records for NameTable {
+    fn claim(&self, name: &Name) -> Option<Claim> {
+        Self::claim(self, name)
+    }
+
+    fn meta(&self, key: &Name) -> Option<Meta> {
+        Self::meta(self, key)
+    }
+
+    fn owns_saved_state(&self, parent: &Name) -> bool {
+        self.forest(|forest| forest.all_below(parent)).keys().any(|name| self.saved_state(name).is_some())
+    }
+
+    fn repeated_failure(&self, child: &Name, since: FencingToken) -> Option<String> {
+        self.start_log().repeated_failure(child, since).map(str::to_owned)
     }
 }
 

@@ -119,7 +119,18 @@ pub(crate) enum ChildrenCommand {
     ///
     /// This deletes the saved state and the schedules of the child and of all its descendants, including descendants
     /// that have already exited.
+    ///
+    /// A singleton or a job that a node declares is only paused. It keeps its saved state until `resume`.
     Stop {
+        #[command(flatten)]
+        one: NameArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Start a declared singleton again that `stop` has paused.
+    Resume(NameArgs),
+    /// Delete the saved state and the schedules of a singleton that is paused, or that no node declares any more.
+    Remove {
         #[command(flatten)]
         one: NameArgs,
         #[command(flatten)]
@@ -250,7 +261,12 @@ impl ChildrenArgs {
             None => &self.list.common,
             Some(ChildrenCommand::List(list) | ChildrenCommand::States(list)) => &list.common,
             Some(ChildrenCommand::Start(start)) => &start.common,
-            Some(ChildrenCommand::Stop { one, .. } | ChildrenCommand::Move { one, .. }) => &one.common,
+            Some(
+                ChildrenCommand::Stop { one, .. }
+                | ChildrenCommand::Resume(one)
+                | ChildrenCommand::Remove { one, .. }
+                | ChildrenCommand::Move { one, .. },
+            ) => &one.common,
             Some(
                 ChildrenCommand::Echo { common, .. }
                 | ChildrenCommand::DeleteStates { common, .. }
@@ -349,7 +365,8 @@ pub(crate) fn run_children(
         Some(ChildrenCommand::Start(start)) => show(&client.post(root, &start.request())?, json, start_text),
         Some(ChildrenCommand::Stop { one: NameArgs { name, .. }, consent }) => {
             consent.ask(&format!(
-                "This terminates {name:?} and its children, and deletes their saved state and schedules."
+                "This terminates {name:?} and its children, and deletes their saved state and schedules. A declared \
+                 singleton is only paused, and keeps its state."
             ))?;
             client.delete(&name_path(root, name))?;
             print_line(if json {
@@ -358,6 +375,12 @@ pub(crate) fn run_children(
                 format!("{name} has stopped and is not restarted")
             })?;
             Ok(())
+        }
+        Some(ChildrenCommand::Resume(NameArgs { name, .. })) => order_singleton(client, json, name, "resume"),
+        Some(ChildrenCommand::Remove { one: NameArgs { name, .. }, consent }) => {
+            consent
+                .ask(&format!("This deletes the saved state and schedules of {name:?} and its children."))?;
+            order_singleton(client, json, name, "remove")
         }
         Some(ChildrenCommand::States(list)) => show(&client.get(&list.path(STATES_PATH))?, json, state_table),
         Some(ChildrenCommand::DeleteStates { kind, older_than, consent, .. }) => {
@@ -382,6 +405,16 @@ pub(crate) fn run_children(
             show(&client.post_text(&format!("{}/echo", name_path(root, name)), text)?, json, echo_text)
         }
     }
+}
+
+fn order_singleton(client: &Client, json: bool, name: &str, verb: &str) -> Result<(), CliError> {
+    client.order("POST", &format!("{}/{verb}", name_path("/singletons", name)))?;
+    let done = format!("{verb}d");
+    Ok(print_line(if json {
+        serde_json::json!({ "name": name, done: true }).to_string()
+    } else {
+        format!("{name} is {done}")
+    })?)
 }
 
 fn deleted_text(StatesDeleted { deleted, .. }: &StatesDeleted) -> String {

@@ -166,7 +166,7 @@ impl Note {
         note
     }
 
-    pub(super) fn suspended(directory: &Directory, child: &Name) -> Option<Self> {
+    pub(in crate::names::children) fn suspended(directory: &Directory, child: &Name) -> Option<Self> {
         // Most directories have no notes, and the search for a key takes some time.
         if !directory.has_meta_under(Register::Suspended.prefix()) {
             return None;

@@ -5,7 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::finished::FinishedRuns;
 use crate::ids::Kind;
 use crate::names::Name;
 use crate::names::children::job_run::{self, AttemptResult, JobRun, RunOutcome};
@@ -25,9 +24,6 @@ pub struct ScheduleResults {
     /// Set for the schedule of a job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<JobHistory>,
-    /// The runs that must not begin again.
-    #[serde(skip_serializing_if = "FinishedRuns::is_empty")]
-    pub(super) finished: FinishedRuns,
 }
 
 /// The failures of a schedule since its last success. All times are milliseconds since 1970.

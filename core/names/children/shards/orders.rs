@@ -10,8 +10,8 @@ use super::{
     COUNT_MAX, Mapping, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes,
 };
 use crate::names::children::ending::{self, Cause};
-use crate::names::children::permanently_failed;
 use crate::names::children::specification::is_same_child;
+use crate::names::children::{jobs, permanently_failed};
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::registry::request::Request;
 use crate::names::{Child, Directory, Name, Reason, Specification};
@@ -86,8 +86,12 @@ pub fn validate_order(directory: &Directory, set: &Name, order: &SetCommand) -> 
             let is_new = record.declared != *count || !is_same_child(&record.spec, spec);
             // An operator's resize stays in force until a deploy changes the declared count.
             if record.declared != *count {
+                let is_paused_by_operator = record.wanted == 0 && record.declared > 0 && *count > 0;
                 record.declared = *count;
                 record.want(*count);
+                if is_paused_by_operator {
+                    record.want(0);
+                }
             }
             record.spec = Arc::clone(spec);
             if is_new {
@@ -99,7 +103,11 @@ pub fn validate_order(directory: &Directory, set: &Name, order: &SetCommand) -> 
                 return Ok(changes);
             }
         }
-        SetCommand::Resize(count) => record.want((*count).min(COUNT_MAX)),
+        SetCommand::Resize(count) => {
+            let mut changes = set_count(directory, record, *count)?;
+            changes.extend(jobs::set_paused(directory, set, *count == 0)?);
+            return Ok(changes);
+        }
         SetCommand::Purge => return Ok(purge(directory, &record)),
         SetCommand::Remove if record.wanted == 0 && record.count == 0 => {
             let mut changes = purge(directory, &record);
@@ -255,6 +263,16 @@ pub(in crate::names::children) fn purge_from(directory: &Directory, set: &Name, 
 
     let removed = indexes.range(first..).map(|index| name_of(set, *index));
     removed.flat_map(|name| ending::end(directory, &name, Cause::Terminated)).collect()
+}
+
+/// Sets the number of shards for an operator.
+pub(in crate::names::children) fn set_count(
+    directory: &Directory,
+    mut set: Record,
+    count: u32,
+) -> Result<Vec<Change>, Refused> {
+    set.want(count.min(COUNT_MAX));
+    put(directory, &set)
 }
 
 /// Takes the next step to remove a set, and keeps the saved state of its shards.

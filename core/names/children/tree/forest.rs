@@ -231,14 +231,21 @@ impl Forest {
 
     /// Returns the commands that delete the kept states of one kind, with those below them. With `ended_by`, a child
     /// must be known to have exited by then. A state that waits for its set of shards or for a rename stays.
-    pub fn plan_deletion(&self, kind: &Kind, ended_by: Option<UnixMillis>) -> Vec<TreeCommand> {
+    pub fn plan_deletion(
+        &self,
+        kind: &Kind,
+        ended_by: Option<UnixMillis>,
+        is_paused: impl Fn(&Name) -> bool,
+    ) -> Vec<TreeCommand> {
         let is_old = |note: &Note| ended_by.is_none_or(|by| note.ended_at.is_some_and(|at| at <= by));
         let is_awaited = |entry: &NoteEntry| {
             let above =
                 std::iter::successors(Some(entry), |it| self.notes.suspended(it.note.owner.as_ref()?));
-            above
-                .take(super::DEPTH_MAX as usize + 1)
-                .any(|it| it.note.cause == Cause::Renamed || shards::parse(&it.note.child).is_some())
+            above.take(super::DEPTH_MAX as usize + 1).any(|it| {
+                it.note.cause == Cause::Renamed
+                    || shards::parse(&it.note.child).is_some()
+                    || is_paused(&it.note.child)
+            })
         };
 
         let ended = self.notes.all_suspended().filter(|it| it.stage == ClaimStage::Gone);

@@ -2,6 +2,7 @@
 
 use tumen_actors::supervision::WorkTotals;
 use tumen_core::cluster::membership::member::Status;
+use tumen_core::names::children::declared::pause::{self, Paused};
 
 use super::page::{Kind, Page};
 use crate::node::Node;
@@ -50,10 +51,11 @@ fn put_pauses(page: &mut Page, node: &Node, jobs: &[Job]) {
         put(if pause.holds_work() { "all work" } else { "effects" }, "");
     }
     let mut sets = node.admin().shard_sets();
-    sets.retain(|set| set.resumes_with.is_some());
+    sets.retain(|set| set.resumes_with.is_some() && jobs.iter().all(|job| job.name != set.name));
     sets.iter().for_each(|set| put("shards", &set.name));
-    for job in jobs.iter().filter(|job| job.is_paused && sets.iter().all(|set| set.name != job.name)) {
-        put("job", &job.name);
+    jobs.iter().filter(|job| job.is_paused).for_each(|job| put("job", &job.name));
+    for (_, meta) in node.names().table().select_meta(pause::KEY_PREFIX.as_bytes(), usize::MAX) {
+        Paused::decode(&meta.value).iter().for_each(|paused| put("singleton", &paused.name.to_string()));
     }
     for member in snapshot.members.iter().filter(|member| member.status == Status::Leaving) {
         put("node", member.name().as_str());

@@ -1,10 +1,20 @@
 //! The hashes by which nodes compare what their builders declare.
 
+use tumen_core::names::children::declared::DeclaredWork;
 use tumen_core::names::children::placement::PlacementStrategy;
-use tumen_core::names::{Arguments, Specification};
+use tumen_core::names::children::shards;
+use tumen_core::names::{Arguments, Name, Specification};
 use tumen_core::wire::{StableHasher, stable_hash};
 
-pub(crate) fn hash_of(spec: &Specification) -> u64 {
+/// Returns the name and the hash of a declaration. A set goes by the key of its record, so that it is no singleton for any version.
+pub(super) fn entry_of(work: &DeclaredWork) -> (Name, u64) {
+    if work.is_set() {
+        return (shards::key_of(&work.name), hash_of_set(&work.spec, work.count()));
+    }
+    (work.name.clone(), hash_of(&work.spec))
+}
+
+fn hash_of(spec: &Specification) -> u64 {
     let spec = spec.to_released();
     let args = Arguments::read(&spec.args);
     let mut hash = StableHasher::new();
@@ -17,7 +27,7 @@ pub(crate) fn hash_of(spec: &Specification) -> u64 {
     hash.finish()
 }
 
-pub(crate) fn hash_of_set(spec: &Specification, count: u32) -> u64 {
+fn hash_of_set(spec: &Specification, count: u32) -> u64 {
     let released = spec.to_released();
     let mut hash = StableHasher::new();
     hash.write_u64(hash_of(spec));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use tumen_core::names::children::declared::DeclaredJob;
 use tumen_core::names::children::job_run::{JobRun, RunOutcome};
 use tumen_core::names::children::jobs::{JobForm, JobRecord, is_named_like};
 use tumen_core::names::children::schedules::ScheduleProgress;
@@ -57,7 +58,7 @@ pub struct Job {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum JobState {
-    /// The function is running. For a sharded job, all shards are running.
+    /// The function is running, and works. For a sharded job, all shards do.
     Running,
     /// A scheduled job is waiting for its next run.
     Idle,
@@ -65,7 +66,7 @@ pub enum JobState {
     Retrying,
     /// The health check reports the job's failures.
     Failing,
-    /// The job, or one of its shards, is starting or waiting for a node.
+    /// The job, or one of its shards, is waiting for a node or [doesn't work yet](crate::tasks::TaskContext::ready).
     Starting,
     /// The function, or one of its shards, has been asked to stop and has not returned yet.
     Stopping,
@@ -74,7 +75,7 @@ pub enum JobState {
     /// A restore, or a pause of all background work, keeps the function from beginning. An invocation that had begun
     /// before the pause may continue.
     Held,
-    /// The job has no child, because the child was terminated.
+    /// The job has no child, because a node of 0.1.14 has terminated the child.
     Stopped,
     /// No member declares the job any more.
     Undeclared,
@@ -99,7 +100,8 @@ impl<'a> JobSurvey<'a> {
     /// Describes the jobs that have a record or that this node declares, sorted by name.
     pub(crate) fn all(&self) -> Vec<Job> {
         let stored = self.node.names().table().jobs().into_iter().filter_map(|it| Name::new(it.name).ok());
-        let declared = self.node.inquiries().declarations.jobs().iter().map(|job| job.name.clone());
+        let own = self.node.inquiries().declarations.own().work.values();
+        let declared = own.filter(|work| work.job.is_some()).map(|work| work.name.clone());
         let mut names = BTreeSet::new();
         names.extend(stored.chain(declared));
         names.iter().filter_map(|name| self.describe(name)).collect()
@@ -109,7 +111,7 @@ impl<'a> JobSurvey<'a> {
         let table = self.node.names().table();
         // A job has no record until its directory has stored one.
         let record = table.job(name).or_else(|| {
-            let declared = self.node.inquiries().declarations.job(name)?;
+            let declared = self.declaration(name)?;
             Some(JobRecord::new(name, declared.form, declared.times.clone()))
         })?;
 
@@ -148,6 +150,10 @@ impl<'a> JobSurvey<'a> {
         Some(job)
     }
 
+    fn declaration(&self, name: &Name) -> Option<&DeclaredJob> {
+        self.node.inquiries().declarations.own().work.get(name)?.job.as_ref()
+    }
+
     /// Replaces the state with any that an operator has to know first.
     fn add_problems(&self, job: &mut Job, claims: &[Claim]) {
         let problems: Vec<_> = self.unhealthy.iter().filter(|it| it.kind == job.name).collect();
@@ -169,8 +175,7 @@ impl<'a> JobSurvey<'a> {
                 .or_else(|| problems.first().map(|it| with_shard(&it.name, &describe(it))));
         }
 
-        let is_declared =
-            self.node.inquiries().declarations.jobs().iter().any(|it| it.kind.as_str() == job.name);
+        let is_declared = Name::new(&job.name).is_ok_and(|name| self.declaration(&name).is_some());
         let pause = self.node.runtime().lease_guard().restore_pause();
         let has_fault = [Trouble::KeepsFailing, Trouble::FailsToStart].into_iter().any(has_problem);
         if has_problem(Trouble::Undeclared) || (claims.is_empty() && !is_declared && !job.is_paused) {
@@ -213,16 +218,16 @@ impl Job {
         self.last_success_ms = results.job.as_ref().and_then(|job| job.succeeded_ms);
         self.last_error = results.failures.as_ref().map(|failures| failures.error.clone());
 
-        self.due_ms = Some(progress.due_ms()).filter(|due| *due < u64::MAX);
+        self.due_ms = Some(progress.runs.due_ms()).filter(|due| *due < u64::MAX);
         if results.running.is_none() && !self.is_paused {
-            self.next_run_ms = self.due_ms.map(|_| progress.next_attempt_ms());
+            self.next_run_ms = self.due_ms.map(|_| progress.runs.next_attempt_ms());
         }
 
         if results.failures.as_ref().is_some_and(|failures| failures.are_lasting()) {
             self.state = JobState::Failing;
         } else if results.running.is_some() {
             self.state = JobState::Running;
-        } else if progress.has_begun() {
+        } else if progress.runs.attempts() > 0 {
             self.state = JobState::Retrying;
         }
     }

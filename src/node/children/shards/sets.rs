@@ -7,13 +7,12 @@ use parking_lot::Mutex;
 use tumen_actors::names::NameTable;
 use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
-use tumen_core::names::children::permanently_failed;
-use tumen_core::names::children::shards::{self, Mapping, Record, SetCommand};
+use tumen_core::names::children::declared::DeclaredWork;
+use tumen_core::names::children::shards::{self, Mapping, Record, SetCommand, SetProgress};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of};
 use tumen_core::sorting::SharedSort;
 
-use super::DeclaredSet;
 use crate::error::{Error, Result};
 use crate::node::membership::unavailability::{self, Explained};
 use crate::shards::{ShardInfo, ShardSet, ShardStatus};
@@ -21,7 +20,7 @@ use crate::shards::{ShardInfo, ShardSet, ShardStatus};
 /// The part of a node that reads and changes sets.
 pub(crate) struct Sets {
     pub(super) runtime: Runtime,
-    pub(super) declared: Vec<DeclaredSet>,
+    pub(super) declared: Vec<DeclaredWork>,
     call_deadline: Duration,
     /// Each message needs a decoded record and a shard's name, which take some time to compute.
     known: Mutex<SortedMap<Name, Arc<KnownSet>>>,
@@ -36,18 +35,8 @@ pub(crate) struct KnownSet {
     pub(crate) names: Vec<Name>,
 }
 
-/// How far the shards of a set match its record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SetProgress {
-    Complete,
-    /// Instances are ending.
-    Ending,
-    /// The directory has steps to take.
-    Due,
-}
-
 impl Sets {
-    pub(crate) fn new(runtime: Runtime, declared: Vec<DeclaredSet>, call_deadline: Duration) -> Self {
+    pub(crate) fn new(runtime: Runtime, declared: Vec<DeclaredWork>, call_deadline: Duration) -> Self {
         Self { runtime, declared, call_deadline, known: Mutex::default() }
     }
 
@@ -55,7 +44,7 @@ impl Sets {
         self.runtime.names().table()
     }
 
-    pub(crate) fn declaration(&self, set: &Name) -> Option<&DeclaredSet> {
+    pub(crate) fn declaration(&self, set: &Name) -> Option<&DeclaredWork> {
         self.declared.iter().find(|it| it.name == *set)
     }
 
@@ -101,12 +90,12 @@ impl Sets {
     pub(crate) fn count_of(&self, set: &str) -> Result<u32> {
         let set = Name::new(set)?;
         let stored = self.get(&set).map(|known| known.record.wanted);
-        stored.or_else(|| Some(self.declaration(&set)?.count)).ok_or_else(|| self.not_found(&set))
+        stored.or_else(|| Some(self.declaration(&set)?.count())).ok_or_else(|| self.not_found(&set))
     }
 
     /// Returns the mapping that a set has, or that this node would create it with.
     pub(crate) fn mapping_of(&self, set: &Name) -> Option<Mapping> {
-        self.get(set).map(|known| known.record.mapping).or_else(|| Some(self.declaration(set)?.mapping))
+        self.get(set).map(|known| known.record.mapping).or_else(|| Some(self.declaration(set)?.mapping()))
     }
 
     pub(crate) fn not_found(&self, set: &Name) -> Error {
@@ -128,26 +117,14 @@ impl Sets {
     }
 
     pub(crate) fn progress(&self, known: &KnownSet) -> SetProgress {
-        let record = &known.record;
-        let mut progress = if record.is_resizing() { SetProgress::Due } else { SetProgress::Complete };
-        for (index, name) in (0..record.count).zip(&known.names) {
-            match self.table().claim(name).as_ref().and_then(Claim::child) {
-                Some(child) if !record.bars(index, &child.spec) => {}
-                Some(child) if matches!(child.status, ChildStatus::Stopping { .. }) => {
-                    return SetProgress::Ending;
-                }
-                None if self.table().meta(&permanently_failed::key_of(name)).is_some() => {}
-                _ => progress = SetProgress::Due,
-            }
-        }
-        progress
+        known.record.progress(self.table(), &known.names)
     }
 
     pub(crate) fn describe(&self, set: &Name) -> Option<ShardSet> {
         let known = self.get(set);
         let (spec, count, declared) = match &known {
             Some(known) => (&known.record.spec, known.record.wanted, known.record.declared),
-            None => self.declaration(set).map(|it| (&it.spec, it.count, it.count))?,
+            None => self.declaration(set).map(|it| (&it.spec, it.count(), it.count()))?,
         };
         let name_of = |index: u32| match &known {
             Some(known) => known.names[index as usize].clone(),

@@ -65,7 +65,7 @@ impl ActorId {
     }
 
     /// All actors of a kind that have permanently failed, are suspended, or are waiting for their next start.
-    /// Running actors are not affected.
+    /// Nodes on which the kind has failed to start get another try. Other running actors are not affected.
     pub fn kind(kind: impl Into<String>) -> Self {
         Self(Target::Kind { kind: kind.into() })
     }
@@ -156,7 +156,11 @@ impl Restarts {
                     has_kind && partition.is_ok_and(|it| actor_tracker.restart_entity(&entity, it));
                 actor_tracker.start_waiting(|it| *it == entity) || is_running
             }
-            Target::Kind { kind } => actor_tracker.start_waiting(|it| it.kind == *kind),
+            Target::Kind { kind } => {
+                let table = self.cluster.runtime().names().table();
+                let was_unfit = table.start_log().forgive(|unfit, _| unfit.as_str() == kind);
+                actor_tracker.start_waiting(|it| it.kind == *kind) || was_unfit
+            }
         }
     }
 

@@ -6,57 +6,70 @@ use tumen_actors::maintenance_timer;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::Reported;
 use tumen_actors::supervision::own_starts::{Family, Starts};
-use tumen_core::ids::{Kind, NodeName};
+use tumen_core::ids::Kind;
+use tumen_core::names::children::start_log::FailedStart;
 use tumen_core::supervision::Trouble;
 
 use super::trials::running_in;
 use crate::node::Node;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Time for which a failure counts. Trials and rebalances repeat their moves sooner.
-const COUNTS_FOR: Duration = Duration::from_secs(660);
-/// The beginning of each report. It tells them from those about a child that starts nowhere.
-const RUNS_ELSEWHERE: &str = "it runs on";
 
 /// Runs for as long as the node.
 pub(crate) async fn report_own_failures(node: Node) {
     let mut reported: Vec<Reported> = Vec::new();
     loop {
         maintenance_timer::pause(CHECK_EVERY).await;
-        let mut failing = node.runtime().lease_guard().actor_tracker().own_starts().failing();
-        // After an outage, an only child has failed on all nodes but one.
-        failing.retain(|family| running_in(&node, family, 2, |_, _| true).len() > 1);
+        let unfit = node.names().table().start_log().unfit_kinds(node.id());
 
         // The previous reports are dropped last, so that the problems keep their age.
-        let next = failing.iter().filter_map(|family| report(&node, family)).collect();
+        let next =
+            unfit.iter().filter(|kind| misses_share(&node, kind)).filter_map(|kind| report(&node, kind));
+        let next = next.collect();
         drop(std::mem::replace(&mut reported, next));
     }
 }
 
-/// Returns a test of whether a member has made such a report about a kind.
-pub(crate) fn unfit_hosts(node: &Node) -> impl Fn(&NodeName, &Kind) -> bool + Send + Sync {
-    let mut reports = node.admin().troubled_actors();
-    reports.retain(|it| it.trouble == Trouble::FailsToStart && it.detail.starts_with(RUNS_ELSEWHERE));
-    move |host: &NodeName, kind: &Kind| reports.iter().any(|it| it.node == *host && it.kind == kind.as_str())
+/// Returns whether it matters that this node is unfit for a kind. It doesn't for an only child, which has to run somewhere, or for
+/// a kind that has worked here and that no rebalance moves.
+fn misses_share(node: &Node, kind: &Kind) -> bool {
+    let Some(FailedStart { child, .. }) = failed_start(node, kind) else { return false };
+    let family = Family::of(kind, &child);
+    let config = node.config();
+    let is_rebalanced = matches!(family, Family::Set(_))
+        || config.rebalance_children_after.is_some()
+        || config.rebalance_by_load;
+    (is_rebalanced || !has_worked_here(node, &family)) && running_in(node, &family, 2, |_, _| true).len() > 1
 }
 
-/// Reports the last failure of a family that has never started here, if that child runs on another node.
-pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
-    let actor_tracker = node.runtime().lease_guard().actor_tracker();
-    let Starts::Failed { child, reason, at } = actor_tracker.own_starts().of(family)? else { return None };
+/// Reports the last failure of a kind for which this node is unfit, if that child runs on another node.
+pub(super) fn report(node: &Node, kind: &Kind) -> Option<Reported> {
+    let FailedStart { child, error } = failed_start(node, kind)?;
     let child = node.name_client().child_info(&child)?;
     let host = &child.stage.holder()?.node.node;
-    if at.elapsed() > COUNTS_FOR {
-        return None;
-    }
 
-    let detail =
-        format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {reason}", node.name());
+    let here = node.name();
+    let problem = match has_worked_here(node, &Family::of(kind, &child.name)) {
+        true => format!("its last start on {here} has failed, so no rebalance moves its kind there"),
+        false => format!("none like it has started on {here}"),
+    };
+    let actor_tracker = node.runtime().lease_guard().actor_tracker();
+    let detail = format!("it runs on {host}, but {problem}: {error}");
     let reported = actor_tracker.report(actor_name(&child.name, &child.spec), Trouble::FailsToStart, detail);
+
     let mover = node.names().mover().clone();
     let here = node.id().clone();
     let name = child.name;
     Some(reported.on_restart(move || {
         mover.move_to(&name, here.clone());
     }))
+}
+
+fn failed_start(node: &Node, kind: &Kind) -> Option<FailedStart> {
+    node.names().table().start_log().unfit(kind, node.id()).cloned()
+}
+
+fn has_worked_here(node: &Node, family: &Family) -> bool {
+    let own_starts = node.runtime().lease_guard().actor_tracker().own_starts();
+    matches!(own_starts.of(family), Some(Starts::Succeeded))
 }

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A release is tried once. A set, a kind or a singleton passes without a move if it runs on a node with this release, or if the
-//! oldest node has this release. Only a start that has failed here is repeated in any case. No trial moves a child that an
-//! operator has pinned.
+//! oldest node has this release. Once a kind has failed here and worked elsewhere, only an operator repeats its trial. No
+//! trial moves a child that an operator has pinned.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tumen_core::NodeBoot;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::names::children::placement::PlacementStrategy;
-use tumen_core::names::{Child, Claim, Name, Specification};
+use tumen_core::names::{Child, ChildStatus, Claim, Name, Specification};
 use tumen_core::supervision::{Restart, Supervision, Trouble};
 use tumen_core::wire::stable_hash;
 
@@ -68,14 +68,14 @@ enum TrialTarget {
 }
 
 impl Trials {
-    pub(super) fn new(node: &Node, singletons: Vec<Name>) -> Self {
+    pub(super) fn new(node: &Node) -> Self {
         let now = Instant::now();
+        let own = node.inquiries().declarations.own().work.values();
+        let singletons = own.filter(|work| !work.is_set()).map(|work| work.name.clone());
         let kinds = node.names().child_kinds().into_iter().map(Family::Kind);
         let sets = node.shard_client().sets.names().into_iter().map(Family::Set);
-        let subjects = singletons
-            .into_iter()
-            .map(TrialTarget::Singleton)
-            .chain(kinds.chain(sets).map(TrialTarget::Family));
+        let subjects =
+            singletons.map(TrialTarget::Singleton).chain(kinds.chain(sets).map(TrialTarget::Family));
         let trial = |subject| Trial {
             subject,
             steady_since: now,
@@ -213,6 +213,12 @@ impl Trial {
             return moved;
         }
 
+        // The start of a child that a rebalance has brought here is the trial.
+        let is_starting_here = |_: &[u8], child: &Child| matches!(&child.status, ChildStatus::Starting { node: host } if host == node.id());
+        if let Some(arriving) = self.subject.find(node, is_starting_here) {
+            return Some(arriving);
+        }
+
         let running = running_in(node, family, CHOICES_MAX, fits);
         if running.len() < 2 {
             return None;
@@ -233,7 +239,8 @@ impl Trial {
         let has_arrived = own_starts.is_some() && moved.is_some_and(|it| it.restarts != self.restarts_before);
         let is_quick = !has_arrived && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
         let delay = if is_quick { ARRIVES_WITHIN } else { MOVES.pause(self.moves + 1, 0) };
-        if self.moved.is_none() || self.moved_at.elapsed() >= delay {
+        let is_unfit = node.names().table().start_log().unfit(&child.spec.kind, node.id()).is_some();
+        if !is_unfit && (self.moved.is_none() || self.moved_at.elapsed() >= delay) {
             self.moves += u32::from(!is_quick);
             self.misses = if has_arrived { 0 } else { self.misses + 1 };
             self.moved_at = Instant::now();
@@ -249,7 +256,7 @@ impl Trial {
             }
         }
 
-        self.reported = own_failures::report(node, &family);
+        self.reported = own_failures::report(node, &child.spec.kind);
         let error = last_error_here(node, child);
         let evidence = if error.is_some() { Evidence::Error } else { Evidence::Nothing };
         let error = error
@@ -341,7 +348,7 @@ fn select(
         let Some(child) = entry.child() else { return false };
         Family::of(&child.spec.kind, name) == *family
             && is_wanted(name.as_bytes(), child)
-            && !declarations.is_own(name)
+            && !declarations.own().work.contains_key(name)
     })
 }
 

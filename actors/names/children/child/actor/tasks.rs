@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tumen_core::call_chain::CallChain;
 use tumen_core::supervision::Trouble;
 
@@ -15,6 +15,8 @@ use crate::tasks::News;
 
 /// Time after which health reports that an aborted task delays the next instance.
 const REPORT_DELAY_AFTER: Duration = Duration::from_secs(3);
+/// Interval at which the wait for such a task checks whether anybody still needs its end.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl ChildActor {
     /// Handles the next message from the tasks. Returns an exit if a task or a linked actor has caused one.
@@ -78,21 +80,34 @@ impl ChildActor {
         self.tasks.end();
 
         let supervised = &self.control.supervised;
+        let job = self.control.job.as_ref();
+        let mut ended = pin!(async {
+            self.tasks.wait_for_aborted().await;
+            if let Some(job) = job {
+                job.wait_for_threads().await;
+            }
+        });
+
+        let begun = Instant::now();
         let mut reported = None;
-        while timeout(REPORT_DELAY_AFTER, self.tasks.wait_for_aborted()).await.is_err() {
+        while !self.withholds_job() && timeout(CHECK_EVERY, &mut ended).await.is_err() {
             // The cluster no longer waits for a replaced instance, and this node can serve again only after its exit.
             if supervised.is_replaced() {
-                return;
+                break;
             }
-            let detail = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
-                          or drain, waits until that task reaches an `await` or this process exits";
-            reported.get_or_insert_with(|| {
-                supervised.actor_tracker().report(
+            if reported.is_none() && begun.elapsed() >= REPORT_DELAY_AFTER {
+                let detail = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
+                              or drain, waits until that work returns or this process exits";
+                reported = Some(supervised.actor_tracker().report(
                     supervised.actor().clone(),
                     Trouble::Blocking,
-                    detail.to_owned(),
-                )
-            });
+                    detail,
+                ));
+            }
+        }
+
+        if let Some(job) = job {
+            self.finish_job(job);
         }
     }
 }

@@ -52,8 +52,8 @@ const ADVICE: [(Trouble, &str); 12] = [
     ),
     (
         Trouble::Stopped,
-        "Start it with `tumen actors restart child NAME`, or deploy a version that does not declare it. \
-         To stop a job for a while, use `tumen jobs pause NAME`.",
+        "Start it with `tumen singletons resume NAME`. To delete it, deploy a version that does not declare it, and run \
+         `tumen singletons remove NAME`.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];

@@ -1,8 +1,9 @@
 //! The due times whose runs have finished. A clock that goes back meets them again, and they must not run again.
 
+use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 
-use super::progress::Times;
+use super::Times;
 
 /// With more spans, the two nearest ones merge. So only a short stretch of missed runs can come to count as finished, while
 /// the runs under a clock that was far ahead stay apart from the others.
@@ -47,6 +48,20 @@ impl FinishedRuns {
             due_ms = times.after(due_ms, last);
         }
         due_ms
+    }
+
+    pub(super) fn encode(&self, into: &mut Vec<u8>) {
+        into.put_u8(self.0.len() as u8);
+        for (first, last) in &self.0 {
+            into.put_u64_le(*first);
+            into.put_u64_le(*last);
+        }
+    }
+
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let count = bytes.try_get_u8().ok()?;
+        let spans = (0..count).map(|_| Some((bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?)));
+        spans.collect::<Option<_>>().map(Self)
     }
 
     fn end_of_span(&self, due_ms: u64) -> Option<u64> {

@@ -1,0 +1,156 @@
+//! The long form of a reminder, which follows the [rule of all schedules](crate::schedules).
+//!
+//! ```text
+//!  time of the last change (u64) · longest lateness (u64, ms) · progress · cron expression, if any
+//! ```
+//!
+//! A child stores each attempt before it begins, and an entity doesn't. So a failover runs an entity's handler again under the
+//! same due time, and that is always the first of the missed ones.
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut};
+
+use super::Reminder;
+use crate::schedules::{Progress, Times, Turn, next_of_period};
+use crate::time::UnixMillis;
+
+/// Returns the first match of a cron expression after a time, or `u64::MAX`. Both are milliseconds since 1970.
+pub type Cron = Box<dyn Fn(u64) -> u64>;
+
+/// What a node needs to compute the times of reminders.
+#[derive(Clone, Copy)]
+pub struct Calendar {
+    /// The present time.
+    pub now: UnixMillis,
+    /// True if every member can read the long form of a reminder.
+    pub allows_plans: bool,
+    /// Reads a cron expression. It returns `None` if the program has no support for them.
+    pub read_cron: fn(&str) -> Option<Cron>,
+}
+
+/// When a repeating reminder fires.
+#[derive(Clone, Debug)]
+pub struct ReminderRule {
+    /// Its period, unless it has a cron expression.
+    pub period: Duration,
+    /// Its cron expression.
+    pub cron: Option<Box<str>>,
+    /// See [`Times::lateness_max`].
+    pub lateness_max: Duration,
+    /// See [`Times::runs_immediately`].
+    pub runs_immediately: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// What the wall clock showed at the last change.
+    pub(super) changed_at: UnixMillis,
+    pub(super) lateness_max_ms: u64,
+    pub(super) progress: Progress,
+    pub(super) cron: Option<Box<str>>,
+}
+
+/// The times of a reminder. One that fires once has neither a period nor an expression.
+pub(super) struct ReminderTimes {
+    pub(super) period_ms: u64,
+    pub(super) cron: Option<Cron>,
+    pub(super) lateness_max_ms: u64,
+    pub(super) runs_immediately: bool,
+}
+
+impl Times for ReminderTimes {
+    fn after(&self, phase: u64, time: u64) -> u64 {
+        match &self.cron {
+            Some(cron) => cron(time),
+            None if self.period_ms > 0 => next_of_period(self.period_ms, phase, time),
+            None => u64::MAX,
+        }
+    }
+
+    fn lateness_max(&self) -> Duration {
+        Duration::from_millis(self.lateness_max_ms)
+    }
+
+    fn runs_immediately(&self) -> bool {
+        self.runs_immediately
+    }
+}
+
+impl ReminderRule {
+    /// A rule with only a period.
+    pub const fn every(period: Duration) -> Self {
+        Self { period, cron: None, lateness_max: Duration::MAX, runs_immediately: false }
+    }
+
+    /// Returns whether a reminder with this rule needs the long form from the start.
+    pub fn needs_plan(&self) -> bool {
+        self.cron.is_some() || self.runs_immediately || self.lateness_max != Duration::MAX
+    }
+}
+
+impl Reminder {
+    /// Changes the progress, and moves the reminder to its next turn. Returns `None` if it has to keep the short form.
+    pub(super) fn change_plan<T>(
+        &mut self,
+        calendar: Calendar,
+        change: impl FnOnce(&mut Progress, &ReminderTimes) -> T,
+    ) -> Option<T> {
+        if self.plan.is_none() && calendar.allows_plans {
+            let next_ms = self.regular_time().0;
+            let progress = Progress::between(next_ms.saturating_sub(self.period_ms.max(1)), next_ms);
+            let plan = Plan { changed_at: calendar.now, lateness_max_ms: u64::MAX, progress, cron: None };
+            self.plan = Some(Box::new(plan));
+            self.failures = 0;
+        }
+
+        let plan = self.plan.as_mut()?;
+        let times = plan.times(self.period_ms, calendar);
+        let result = change(&mut plan.progress, &times);
+        plan.changed_at = calendar.now;
+        self.due = UnixMillis(plan.progress.ready_at(&times));
+        Some(result)
+    }
+}
+
+impl Plan {
+    pub(super) fn times(&self, period_ms: u64, calendar: Calendar) -> ReminderTimes {
+        let cron = self.cron.as_deref().and_then(calendar.read_cron);
+        ReminderTimes { period_ms, cron, lateness_max_ms: self.lateness_max_ms, runs_immediately: false }
+    }
+
+    /// Returns the progress that has to be stored first, unless the handler may run now.
+    pub(super) fn correction(&self, times: &ReminderTimes, now: u64) -> Option<Progress> {
+        let mut progress = self.progress.clone();
+        progress.adjust(times, now);
+        if progress.ready_at(times) <= now {
+            // Only the last of the missed runs can still be early enough.
+            if self.lateness_max_ms < u64::MAX {
+                progress.skip_missed(times, now);
+            }
+            let mut tried = progress.clone();
+            if !matches!(tried.take_turn(times, now), Turn::Begun { .. }) {
+                return Some(tried);
+            }
+        }
+        (progress != self.progress).then_some(progress)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut into = Vec::with_capacity(64);
+        into.put_u64_le(self.changed_at.0);
+        into.put_u64_le(self.lateness_max_ms);
+        self.progress.encode(&mut into);
+        into.put_slice(self.cron.as_deref().unwrap_or_default().as_bytes());
+        into
+    }
+
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            changed_at: UnixMillis(bytes.try_get_u64_le().ok()?),
+            lateness_max_ms: bytes.try_get_u64_le().ok()?,
+            progress: Progress::decode(&mut bytes)?,
+            cron: Some(std::str::from_utf8(bytes).ok()?).filter(|text| !text.is_empty()).map(Box::from),
+        })
+    }
+}
