@@ -355,7 +355,8 @@ impl Monitor {
     }
 
     /// Lets the problems that block requests count immediately, if the cluster would otherwise become healthy. After a
-    /// restart the nodes are back before their partitions serve.
+    /// restart the nodes are back before their partitions serve. The same holds for a member that this node doesn't reach, because
+    /// its reports are missing.
     fn delay_recovery(&mut self) {
         let was_healthy = self.last.as_ref().is_some_and(|last| last.status == Status::Healthy);
         if was_healthy || self.findings.values().any(|one| one.is_raised) {
@@ -363,7 +364,12 @@ impl Monitor {
         }
 
         for finding in self.findings.values_mut() {
-            finding.is_raised = finding.reason.blocks_requests();
+            if matches!(finding.reason, Reason::NodeUnreachable { .. }) {
+                finding.is_raised = true;
+                finding.flaps = false;
+            } else {
+                finding.is_raised = finding.reason.blocks_requests();
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `tumen tree`: the supervision tree of each node.
 
 use clap::Args;
-use tumen::supervision::{ClusterTree, NodeTree, TreeEntry, TreeRole};
+use tumen::supervision::{ClusterTree, NodeTree, Role, TreeEntry, TreeRole};
 
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};
 use crate::commands::output::show;
@@ -95,6 +95,8 @@ fn add_lines(lines: &mut Vec<Line>, entry: &TreeEntry, branch: &str, indent: &st
 
 fn label(TreeEntry { role, kind, name, actors, .. }: &TreeEntry) -> String {
     match (role, actors) {
+        // Each permanent child has the role of a singleton.
+        (TreeRole::Actor(Role::Singleton), Some(actors)) => format!("child {kind} × {actors}"),
         (TreeRole::Actor(role), Some(actors)) => format!("{role} {kind} × {actors}"),
         (TreeRole::Set, Some(count)) => format!("set {name} × {count}"),
         (TreeRole::Task, _) => format!("task {name}"),
