@@ -341,9 +341,9 @@ impl Names {
     }
 
     /// This node left its cluster, and nothing writes to the table any longer. Clears the table, and claims the names
-    /// of this node's actors and its children again.
-    pub(crate) fn handle_cluster_left(&self) {
-        self.parts.reclaimer.handle_cluster_left();
+    /// of this node's actors again.
+    pub(crate) fn handle_cluster_left(&self, children: registry::reclaim::PreviousChildren) {
+        self.parts.reclaimer.handle_cluster_left(children);
     }
 
     /// Called when a directory has lost too many replicas, and continues with what is left. Once the directory serves,

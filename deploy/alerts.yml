@@ -71,7 +71,7 @@ groups:
           runbook_url: docs/operations/runbooks.md#tumennodefull
       # Covers every critical health reason that has no rule of its own, including reasons that a later version adds.
       - alert: TumenCritical
-        expr: max by (job, namespace, cluster, tumen_cluster, code, node) (tumen_health_reasons{status="critical", code!~"no_lease|partitions_unserved|partitions_lost|disk_stalled|disk_full|memory_full"} * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
+        expr: max by (job, namespace, cluster, tumen_cluster, code, node) (tumen_health_reasons{status="critical", code!~"no_lease|no_plan|not_member|partitions_unserved|partitions_lost|disk_stalled|disk_full|memory_full"} * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -209,7 +209,7 @@ groups:
           runbook_url: docs/operations/runbooks.md#tumenclockskewed
       # Covers all other health reasons that have no rule of their own.
       - alert: TumenDegraded
-        expr: max by (job, namespace, cluster, tumen_cluster, code, node) (tumen_health_reasons{status="degraded", code!~"actor_.*|calls_failing|clock_skewed|dead_letters|disk_full|disk_stalled|memory_full|messages_stuck|no_plan|node_left|not_member|projection_stuck|work_failing"} * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
+        expr: max by (job, namespace, cluster, tumen_cluster, code, node) (tumen_health_reasons{status="degraded", code!~"actor_.*|calls_failing|clock_skewed|dead_letters|disk_full|disk_stalled|memory_full|messages_stuck|node_left|projection_stuck|work_failing"} * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
         for: 10m
         labels: { severity: warning }
         annotations:

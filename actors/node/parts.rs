@@ -28,6 +28,7 @@ use crate::cluster::membership::Members;
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
 use crate::names::Names;
+use crate::names::registry::reclaim::PreviousChildren;
 use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::partition_manager::SnapshotProgress;
 use crate::partitions::router::RouterMsg;
@@ -111,7 +112,7 @@ impl NodeParts {
         self.view.leave_cluster(known.cluster);
         // No part of that cluster ran here, so there is nothing to wait for.
         self.runtime.ports.manager.cast(PartitionManagerMsg::LeaveCluster(oneshot::channel().0));
-        self.runtime.names.handle_cluster_left();
+        self.runtime.names.handle_cluster_left(PreviousChildren::Claimed);
         self.runtime.ports.router.cast(RouterMsg::LeftCluster);
         self.configuration.forget();
         self.runtime.invariant_monitor.record_left_cluster();

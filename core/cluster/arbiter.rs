@@ -54,6 +54,8 @@ pub enum ArbiterConcern {
     /// Entities or replicated state exist only in the memory of one node, so even a graceful restart of that
     /// node loses them.
     DataAtRisk,
+    /// This node has recently saved children that the cluster continues without, as a former copy.
+    FormerCopy,
 }
 
 impl ArbiterConcern {
@@ -69,6 +71,7 @@ impl ArbiterConcern {
             Self::CopyLarge => "arbiter_copy_large",
             Self::CopyBehind => "arbiter_copy_behind",
             Self::DataAtRisk => "arbiter_data_at_risk",
+            Self::FormerCopy => "arbiter_former_copy",
         }
     }
 }

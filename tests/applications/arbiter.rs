@@ -5,6 +5,7 @@ mod confirming;
 mod copies;
 mod keeping;
 mod rejoining;
+mod returning;
 mod succession;
 
 use std::time::UNIX_EPOCH;

@@ -19,7 +19,7 @@ use tumen_core::names::arbiter::cluster_copy::CopyPoint;
 pub(crate) struct Awaited {
     pub(crate) lineage: Lineage,
     pub(crate) point: CopyPoint,
-    /// A deletion succeeds even if the copy is too large, or nothing could make room.
+    /// A deletion is stored even if the copy is too large, because nothing else can make room.
     pub(crate) is_deletion: bool,
 }
 
@@ -86,11 +86,7 @@ impl CopyWaits {
         if let Ok(Ok(outcome)) = timeout_at(deadline, outcome).await {
             return outcome;
         }
-        let state = self.state.lock();
-        if awaited.is_deletion && matches!(state.room, Room::Exceeded) {
-            return Ok(());
-        }
-        Err(state.failure.clone().unwrap_or_else(|| "it was not written in time".to_owned()))
+        Err(self.state.lock().failure.clone().unwrap_or_else(|| "it was not written in time".to_owned()))
     }
 
     /// Reserves room for this many bytes of data. How well they compress is known only after their write, so a change waits
@@ -150,6 +146,11 @@ impl CopyWaits {
         let mut points: Vec<_> = self.state.lock().waiting.iter().map(|(awaited, _)| awaited.point).collect();
         points.sort_unstable();
         points
+    }
+
+    /// Returns whether such a change waits.
+    pub(crate) fn has(&self, is_wanted: impl Fn(&Awaited) -> bool) -> bool {
+        self.state.lock().waiting.iter().any(|(awaited, _)| is_wanted(awaited))
     }
 
     /// Ends the waits for which `outcome_of` has an outcome.

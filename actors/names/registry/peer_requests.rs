@@ -258,7 +258,9 @@ impl PeerRequests {
 
             match self.ask_leader_for_copy(&leader, awaited, left).await {
                 Some(Ok(())) => return Ok(()),
-                Some(Err(reason)) if matches!(self.copy_waits.room(), Room::Exceeded) => return Err(reason),
+                Some(Err(reason)) if !is_deletion && matches!(self.copy_waits.room(), Room::Exceeded) => {
+                    return Err(reason);
+                }
                 Some(Err(reason)) => failure = reason,
                 // The leader is gone or has stopped, so a member writes the copy itself.
                 None if !is_caller => break,

@@ -14,8 +14,8 @@
 //! directories of the next cluster use numbers of their own. A node that changes sides keeps its children running, and
 //! the directories adopt them. So if both sides have a name, either holder can keep it.
 //!
-//! If the arbiter's copy has all that a cluster has acknowledged, its successor decides which children exist. A node then
-//! claims only the names of its hosted actors, so that no child returns that the successor has terminated.
+//! After a takeover through an arbiter, the successor decides which children exist. A node then claims only the names of
+//! its hosted actors, so that no child returns that the successor has terminated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,15 @@ const OTHER_NODE_HEAD_START: Duration = Duration::from_secs(3);
 const CLAIM_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of metadata entries that a node copies into the next cluster.
 const META_MAX: usize = 1 << 18;
+
+/// What becomes of the children that a node knows, when it leaves its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PreviousChildren {
+    /// The node starts them in the next cluster.
+    Claimed,
+    /// The next cluster has those that still exist.
+    LeftToSuccessor,
+}
 
 /// A name, child or metadata entry to claim again.
 #[derive(Debug)]
@@ -122,16 +131,15 @@ pub(crate) struct Reclaimer {
 
 impl Reclaimer {
     /// This node left its cluster, and nothing writes to the table any longer. Clears the table, and claims the names
-    /// of this node's actors and its children again.
-    pub(crate) fn handle_cluster_left(&self) {
+    /// of this node's actors again, and its children unless the next cluster decides which ones exist.
+    pub(crate) fn handle_cluster_left(&self, children: PreviousChildren) {
         self.reclaims.handle_left();
         let meta = if self.each_side_serves { self.meta_items(|_| true) } else { Vec::new() };
-        let is_in_copy = self.last_snapshot.lock().as_deref().is_some_and(is_copy_awaited);
         let items: Vec<ReclaimItem> = {
             let mut pending = self.reclaims.lock();
             let items = self.table.all_claims().into_iter().filter_map(|(name, claim)| {
                 let mut one = self.reclaim_item(&name, &claim);
-                if is_in_copy
+                if children == PreviousChildren::LeftToSuccessor
                     && let Some(one) = &mut one
                     && let ReclaimKind::Child { spec, .. } = &one.kind
                 {

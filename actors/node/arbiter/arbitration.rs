@@ -68,7 +68,7 @@ use tumen_core::cluster::membership::bootstrap::BootstrapAction;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
-pub(crate) use self::keeping::{reverting, store_last_copy};
+pub(crate) use self::keeping::{preserve_before_rejoining, reverting, store_last_copy};
 pub(crate) use self::peers::{admits, ignores};
 pub(crate) use self::sharing::{accepts_snapshot, handle_peer_up, may_ask_for_lease};
 pub(crate) use self::takeover::{claim_for_operator, order_bootstrap, release};

@@ -237,14 +237,6 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
         if parts.clock.now().since(refreshed_at) >= STORE_IDS_VALID_FOR {
             store_ids = StoreIds::default();
             refreshed_at = parts.clock.now();
-            // A node ignores this leader until it has read the leader's claim in the arbiter, and would never learn the voters.
-            if parts.arbitration.is_some() {
-                parts
-                    .transport
-                    .sessions()
-                    .iter()
-                    .for_each(|session| announce_leadership_to(&parts, &session.peer.node));
-            }
         }
 
         let (present, is_committed) = {

@@ -36,6 +36,7 @@ use crate::clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::consensus;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
+use crate::names::registry::reclaim::PreviousChildren;
 use crate::node::consensus::raft_events;
 use crate::node::health::events::Event;
 use crate::node::parts::NodeParts;
@@ -157,7 +158,7 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
             let lifecycle = Arc::clone(&parts.lifecycle);
             let parts = Arc::clone(parts);
             lifecycle.spawn(async move {
-                leave_cluster(&parts, ours.id).await;
+                leave_cluster(&parts, ours.id, PreviousChildren::Claimed).await;
                 if !parts.identity.each_side_serves() {
                     let task = bootstrap_again(Arc::clone(&parts));
                     parts.lifecycle.spawn_until_stopping(task);
@@ -204,7 +205,11 @@ async fn check_admitted(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
 
 /// Drops the cluster that this node has bootstrapped, or the side that it was in, and requests admission to the other
 /// cluster.
-pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: ClusterId) {
+pub(crate) async fn leave_cluster(
+    parts: &Arc<Opaque<NodeParts>>,
+    cluster: ClusterId,
+    children: PreviousChildren,
+) {
     {
         // From here on no component receives a snapshot of this cluster.
         let _guard = parts.runtime.lock_delivery();
@@ -236,7 +241,7 @@ pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: Clust
     {
         let _guard = parts.runtime.lock_delivery();
         raft_events::withdraw_announcements(parts);
-        parts.runtime.names.handle_cluster_left();
+        parts.runtime.names.handle_cluster_left(children);
         parts.runtime.ports.router.cast(RouterMsg::LeftCluster);
         // A side creates its first snapshot with the nodes that are present.
         let create_with_one_node = parts.identity.each_side_serves();

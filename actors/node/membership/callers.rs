@@ -6,6 +6,7 @@ use tumen_core::ids::{ClusterId, NodeBoot, Version};
 
 use super::bootstrap;
 use crate::names::children::child::ChildKinds;
+use crate::names::registry::reclaim::PreviousChildren;
 use crate::node::configuration::settings::Settings;
 use crate::node::lifecycle::StartError;
 use crate::node::parts::NodeParts;
@@ -59,7 +60,7 @@ pub(crate) fn accept_leader(parts: &Arc<Opaque<NodeParts>>, leader: &NodeBoot, c
         parts.view.forget_leader();
         let node = Arc::clone(parts);
         parts.lifecycle.spawn(async move {
-            bootstrap::leave_cluster(&node, ours.cluster).await;
+            bootstrap::leave_cluster(&node, ours.cluster, PreviousChildren::Claimed).await;
             node.view.allow_rejoin(ours.cluster, Version::ZERO);
         });
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tumen_core::SortedMap;
 use tumen_core::cluster::health::{PausedFailback, Reason};
 use tumen_core::cluster::membership::local_view::Connectivity;
 use tumen_core::cluster::placement::coordinator::LaggingReplicas;
@@ -38,6 +39,8 @@ pub(crate) struct ClusterView {
     leader: watch::Sender<(Term, Option<NodeName>)>,
     /// The voters, as the leader of this term announced them.
     announced_voters: watch::Sender<(Term, BTreeSet<NodeName>)>,
+    /// The last voters that each peer has announced, even if this node ignored that peer then.
+    offered_voters: Mutex<SortedMap<NodeName, (Term, BTreeSet<NodeName>)>>,
     connected_peers: Mutex<BTreeSet<NodeBoot>>,
     /// Version of the newest snapshot that is being pulled. Zero: none.
     pulling_version: AtomicU64,
@@ -58,6 +61,7 @@ impl ClusterView {
             events: Events::default(),
             leader: watch::Sender::default(),
             announced_voters: watch::Sender::default(),
+            offered_voters: Mutex::default(),
             connected_peers: Mutex::default(),
             pulling_version: AtomicU64::new(0),
         }
@@ -110,6 +114,26 @@ impl ClusterView {
             }
             is_newer
         })
+    }
+
+    /// Keeps a peer's announcement of the voters for [`Self::learn_voters_of`].
+    pub(crate) fn offer_voters(&self, peer: &NodeName, term: Term, voters: &BTreeSet<NodeName>) {
+        self.offered_voters.lock().insert(peer.clone(), (term, voters.clone()));
+    }
+
+    /// Records the voters that a snapshot's leader has announced. A node with an arbiter ignores a leader until it has read
+    /// that leader's claim, and would otherwise never learn the voters, or become ready.
+    pub(crate) fn learn_voters_of(&self, snapshot: &Snapshot) {
+        let mut offered = self.offered_voters.lock();
+        offered.retain(|peer, _| snapshot.member(peer.as_str()).is_some() || self.has_session_with(peer));
+        if let Some((term, voters)) = offered.get(&snapshot.leader).filter(|(term, _)| *term == snapshot.term)
+        {
+            self.learn_voters(*term, voters.clone());
+        }
+    }
+
+    fn has_session_with(&self, peer: &NodeName) -> bool {
+        self.connected_peers.lock().iter().any(|it| it.node == *peer)
     }
 
     /// Returns the voters that the leader of this term announced, if it did.

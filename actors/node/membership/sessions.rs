@@ -85,10 +85,13 @@ pub(crate) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
         Channel::Coordinator,
         Arc::new(move |session, body| {
             let Some(parts) = weak_parts.upgrade() else { return };
+            let frame = codec::decode(&body, transport::CONTROL_LEN_MAX);
+            if let Ok(CoordinatorFrame::AnnounceVoters { term, voters, .. }) = &frame {
+                parts.view.offer_voters(&session.peer.node, *term, voters);
+            }
             if arbitration::ignores(&parts, &session.peer) {
                 return;
             }
-            let frame = codec::decode(&body, transport::CONTROL_LEN_MAX);
             if let Ok(CoordinatorFrame::AnnounceLeader { cluster: Some(cluster), .. }) = &frame
                 && !callers::accept_leader(&parts, &session.peer, *cluster)
             {

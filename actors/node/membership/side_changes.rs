@@ -29,6 +29,7 @@ use super::bootstrap;
 use super::sides::PreviousSide;
 use crate::clock;
 use crate::maintenance_timer;
+use crate::names::registry::reclaim::PreviousChildren;
 use crate::node::consensus::raft_events;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
@@ -96,7 +97,8 @@ pub(crate) fn handle_peer_side(
     if let Some(cluster) = begin_moving(parts, theirs) {
         let parts = Arc::clone(parts);
         let lifecycle = Arc::clone(&parts.lifecycle);
-        lifecycle.spawn(async move { bootstrap::leave_cluster(&parts, cluster).await });
+        lifecycle
+            .spawn(async move { bootstrap::leave_cluster(&parts, cluster, PreviousChildren::Claimed).await });
     }
 }
 
@@ -121,7 +123,7 @@ pub(crate) fn handle_evicted(parts: &Arc<Opaque<NodeParts>>, snapshot: &Arc<Snap
     if let Some(cluster) = begin_moving(&parts, ours) {
         let lifecycle = Arc::clone(&parts.lifecycle);
         lifecycle.spawn(async move {
-            bootstrap::leave_cluster(&parts, cluster).await;
+            bootstrap::leave_cluster(&parts, cluster, PreviousChildren::Claimed).await;
             parts.view.allow_rejoin(cluster, version);
         });
     }
@@ -172,7 +174,7 @@ async fn bootstrap_side(parts: &Arc<Opaque<NodeParts>>) {
     }
 
     let Some(cluster) = begin_moving(parts, side) else { return };
-    bootstrap::leave_cluster(parts, cluster).await;
+    bootstrap::leave_cluster(parts, cluster, PreviousChildren::Claimed).await;
 
     // Wait for the lease keeper to complete the departure. A bootstrapping node that was elected before then would never announce
     // itself.

@@ -138,6 +138,7 @@ pub(crate) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshot
         }
         if snapshot.names(&parts.id) {
             parts.identity.end_move();
+            parts.view.learn_voters_of(&snapshot);
         }
         if parts.view.leader().is_none() {
             parts.view.learn_leader(Some(&snapshot.leader), snapshot.term);

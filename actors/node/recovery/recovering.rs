@@ -26,6 +26,8 @@ use tumen_core::ids::{GroupId, NodeName, Term, Version};
 
 use crate::clock;
 use crate::cluster::consensus::{self, StoredRaftState};
+use crate::names::registry::reclaim::PreviousChildren;
+use crate::node::arbiter::arbitration;
 use crate::node::consensus::raft_events;
 use crate::node::lifecycle::StartError;
 use crate::node::membership::bootstrap;
@@ -384,6 +386,7 @@ fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Versi
     let lifecycle = Arc::clone(&parts.lifecycle);
     let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
+        arbitration::preserve_before_rejoining(&parts, ours).await;
         if let Some(aside) = &aside
             && let Err(reason) = set_aside(&parts, aside).await
         {
@@ -395,7 +398,12 @@ fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Versi
             return parts.lifecycle.fail(reason).await;
         }
 
-        bootstrap::leave_cluster(&parts, ours.cluster).await;
+        // Without an arbiter, no former copy could keep what only this node knows.
+        let children = match parts.arbitration {
+            Some(_) => PreviousChildren::LeftToSuccessor,
+            None => PreviousChildren::Claimed,
+        };
+        bootstrap::leave_cluster(&parts, ours.cluster, children).await;
         parts.view.allow_rejoin(ours.cluster, version);
         parts.lifecycle.spawn_until_stopping(bootstrap::dial_members(Arc::clone(&parts), members));
     });
@@ -431,7 +439,7 @@ pub(crate) fn join_rival(parts: &Arc<Opaque<NodeParts>>) -> bool {
             return parts.lifecycle.fail(reason).await;
         }
 
-        bootstrap::leave_cluster(&parts, rival.ours).await;
+        bootstrap::leave_cluster(&parts, rival.ours, PreviousChildren::Claimed).await;
         parts.lifecycle.spawn_until_stopping(bootstrap::dial_members(Arc::clone(&parts), vec![rival.address]));
     });
     true

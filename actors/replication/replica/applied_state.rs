@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tumen_core::ids::KindIndex;
 use tumen_core::partitions::anti_entropy::{Agreement, Origin};
+use tumen_core::partitions::entry::LogEntry;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::{Body, ReplicaLog};
+use tumen_core::partitions::replication::{Body, ReplicaLog, ReplicatedEntry};
 use tumen_core::time::MonotonicTime;
 
 use super::pending_batch::PendingBatch;
+use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::state::{LoadedWorker, ReplicatedState, StateError};
 use crate::table::Table;
 
@@ -261,6 +264,32 @@ impl AppliedState {
         self.are_histories_long = state.are_histories_long();
         self.workers_len = state.workers_len();
         self.position.sequence - before
+    }
+
+    /// Returns a worker with the state at the end of the log.
+    pub(super) fn fork_at_end(
+        &self,
+        replica_log: &ReplicaLog<Bytes>,
+        kind: KindIndex,
+    ) -> Result<Box<dyn StateMachine>, StateError> {
+        let mut state = self.state.lock();
+        let mut machine = state.fork(kind.0.into())?;
+
+        let applied = state.applied().sequence;
+        for sequence in applied + 1..=replica_log.last().sequence {
+            let Some(ReplicatedEntry { epoch, body: Body::Data(data) }) = replica_log.entry(sequence) else {
+                continue;
+            };
+            let position = LogPosition::new(*epoch, sequence);
+            let unreadable = |reason: String| StateError::Entry { position, reason };
+            let entry = LogEntry::decode(data.clone()).map_err(|err| unreadable(err.to_string()))?;
+            for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
+                if state.index_of(&changes[0]) == Some(kind.0.into()) {
+                    machine.apply_all(changes).map_err(|err| unreadable(err.to_string()))?;
+                }
+            }
+        }
+        Ok(machine)
     }
 
     /// Pauses at the present position, for at most `within`.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tumen_core::ids::KindId;
+use tumen_core::ids::{KindId, KindIndex, LogPosition};
 use tumen_core::partitions::entry::{Change, Changes, LogEntry};
 use tumen_core::partitions::replication::Body;
 use tumen_core::time::MonotonicTime;
@@ -11,6 +11,21 @@ use super::{LocalReplica, PrimaryState, ReplicaActions};
 use crate::replication::leadership::state::Contents;
 
 impl LocalReplica {
+    /// Serialises a kind's state at the end of the log, and returns it with that position. After a restart, the last entries
+    /// don't count as committed, although they may have been acknowledged. `None` if the state is unusable.
+    pub(crate) fn state_at_end(&self, kind: KindIndex) -> Option<(LogPosition, Bytes)> {
+        let inner = self.read();
+        if inner.applied.error().is_some() {
+            return None;
+        }
+        let log = inner.role.replica_log();
+        let machine = inner.applied.fork_at_end(log, kind).ok()?;
+        let last = log.last();
+        drop(inner);
+
+        Some((last, machine.snapshot().ok()?))
+    }
+
     /// Copies what shows the kinds with data, optionally with the entries that aren't applied yet. `None` while a state
     /// snapshot is written.
     pub(crate) fn kind_contents(&self, with_log: bool) -> Option<Contents> {

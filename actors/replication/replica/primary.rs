@@ -16,7 +16,6 @@ use tumen_core::partitions::entry::{CHANGES_MAX, Changes, KindIndex, LogEntry};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::reject_reason::RejectReason;
-use tumen_core::partitions::replication::ReplicatedEntry;
 use tumen_core::partitions::replication::{
     Action, AppendError, Body, Config, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
@@ -228,25 +227,7 @@ impl PrimaryState {
             }
         }
 
-        let mut state = applied.state().lock();
-        let mut machine = state.fork(kind.0.into())?;
-
-        let replica_log = self.logic.own_replica();
-        let applied = state.applied().sequence;
-        for sequence in applied + 1..=replica_log.last().sequence {
-            let Some(ReplicatedEntry { epoch, body: Body::Data(data) }) = replica_log.entry(sequence) else {
-                continue;
-            };
-            let position = LogPosition::new(*epoch, sequence);
-            let unreadable = |reason: String| StateError::Entry { position, reason };
-            let entry = LogEntry::decode(data.clone()).map_err(|err| unreadable(err.to_string()))?;
-            for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
-                if state.index_of(&changes[0]) == Some(kind.0.into()) {
-                    machine.apply_all(changes).map_err(|err| unreadable(err.to_string()))?;
-                }
-            }
-        }
-        Ok(machine)
+        applied.fork_at_end(self.logic.own_replica(), kind)
     }
 
     /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.

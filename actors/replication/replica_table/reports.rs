@@ -10,7 +10,7 @@ use tumen_core::cluster::health::{Told, Troubled};
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::{HeldReplica, Lineage};
-use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, GroupId, Kind, KindIndex, LogPosition, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::{
     LossNotAccepted, PartitionState, Phase, Primary, PrimaryReport, SealProgress,
@@ -113,6 +113,12 @@ impl ReplicaTable {
     /// Size of the rows of this node's replica, in bytes.
     pub(crate) fn table_len(&self, partition: PartitionId) -> u64 {
         self.get(partition).map_or(0, |replica| replica.table().lens().iter().map(|(_, len)| len).sum())
+    }
+
+    /// The serialised state of this node's replica of a name directory at the end of its log, with that position.
+    pub(crate) async fn directory_at_end(&self, directory: PartitionId) -> Option<(LogPosition, Bytes)> {
+        let replica = self.get(directory)?;
+        task::spawn_blocking(move || replica.state_at_end(KindIndex(0))).await.ok()?
     }
 
     /// Contents of each replica on this node, by partition.

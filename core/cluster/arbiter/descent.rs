@@ -17,7 +17,7 @@ use crate::time::UnixMillis;
 
 /// Maximum number of lineages in a descent, because each renewal writes them all. An earlier lineage counts as
 /// unrelated.
-const LINEAGES_MAX: usize = 8;
+pub(super) const LINEAGES_MAX: usize = 8;
 
 /// Lineages that each continue the data of the next one, with the time of the last record of each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -4,13 +4,16 @@ use std::fmt;
 use std::time::Duration;
 
 use super::copy_status::CopyStatus;
-use super::descent::Descent;
+use super::descent::{Descent, LINEAGES_MAX};
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;
 
 /// Maximum number of addresses in a record. Any address that responds leads to all members.
 pub const ADDRESSES_MAX: usize = 24;
+
+/// Each takeover adds two digests.
+const INHERITED_MAX: usize = 2 * LINEAGES_MAX;
 
 /// The content of the record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -21,6 +24,9 @@ pub struct Record {
     pub holder: Lineage,
     /// The lineages whose data the holder continues. An older version drops them when it writes the record.
     pub ancestors: Descent,
+    /// Digests of the data that the last takeovers have adopted, the latest first. A returning node whose digests are all
+    /// here knows nothing that its successors lack. An older version drops them too.
+    pub inherited: Vec<u32>,
     /// The most recoveries that any holder has had.
     pub recoveries: u64,
     /// Rises with each write, and is no earlier than the writer's clock and snapshot. It is the lower bound for fencing
@@ -157,6 +163,12 @@ impl Record {
             name: field("cluster")?.parse().ok()?,
             holder: Lineage { cluster, generation: Generation(number("generation")?) },
             ancestors: Descent::parse(field("ancestors").unwrap_or_default()),
+            inherited: field("inherited")
+                .unwrap_or_default()
+                .split(',')
+                .map_while(|digest| u32::from_str_radix(digest, 16).ok())
+                .take(INHERITED_MAX)
+                .collect(),
             recoveries: field("recoveries")?.parse::<u32>().ok()?.into(),
             time: UnixMillis(number("time")?),
             window: Duration::from_millis(field("window_ms")?.parse::<u32>().ok()?.into()),
@@ -186,6 +198,7 @@ impl fmt::Display for Record {
             name,
             holder,
             ancestors,
+            inherited,
             recoveries,
             time,
             window,
@@ -205,7 +218,8 @@ impl fmt::Display for Record {
             write!(f, " loss={} loss_time={time}", loss.name())?;
         }
         f.write_str(&copy_status.text())?;
-        write!(f, " ancestors={ancestors}")?;
+        let inherited: Vec<_> = inherited.iter().take(INHERITED_MAX).map(|it| format!("{it:x}")).collect();
+        write!(f, " ancestors={ancestors} inherited={}", inherited.join(","))?;
         let cookies: Vec<String> = cookies.iter().map(u32::to_string).collect();
         write!(f, " members={} cookies={} nonce={nonce}", addresses.join(","), cookies.join(","))
     }

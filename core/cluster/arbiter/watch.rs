@@ -538,6 +538,7 @@ impl Watch {
             name: self.config.name.clone(),
             holder,
             ancestors: held.map(|it| it.ancestors.clone()).unwrap_or_default(),
+            inherited: known.map(|it| it.inherited.clone()).unwrap_or_default(),
             recoveries: holder.recoveries().max(known.map_or(0, |it| it.recoveries)),
             time,
             window: whole_millis(self.config.window.max(self.window().saturating_sub(passed))),

@@ -500,7 +500,9 @@ impl Reason {
     /// because the cluster continues without that node.
     pub const fn status(&self) -> Status {
         match self {
-            Self::NoLease
+            Self::NoPlan
+            | Self::NotMember
+            | Self::NoLease
             | Self::Arbiter { concern: ArbiterConcern::Paused, .. }
             | Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)

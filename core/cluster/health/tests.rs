@@ -338,7 +338,7 @@ fn lag_is_raised_at_half_of_the_limit_and_cleared_at_a_quarter() {
 fn a_node_reports_a_missing_snapshot_lease_or_leader() {
     let mut scene = Scene::of(&[UP; 3]);
     let snapshot = scene.snapshot.take();
-    assert_eq!(scene.codes(at(0)), (Status::Degraded, vec!["no_plan"]));
+    assert_eq!(scene.codes(at(0)), (Status::Critical, vec!["no_plan"]));
     scene.snapshot = snapshot;
     scene.led = false;
     assert_eq!(scene.codes(at(1)), (Status::Healthy, vec![]), "an election is over soon");

@@ -15,10 +15,12 @@ use super::kept::Contents;
 use crate::cluster::arbiter::{CopyStatus, Loss, Record};
 use crate::cluster::configuration::{Configuration, ConfigurationEntry, FLOOR_KEY, Inherited, Json, Key};
 use crate::cluster::recovery::lost_majority::Lineage;
+use crate::encoding;
 use crate::ids::{ConfigVersion, LogPosition, PartitionId};
 use crate::names::directories;
 use crate::reserved::ConfigKey;
 use crate::time::UnixMillis;
+use crate::wire::stable_hash;
 
 /// The content of the copy. This is stored data: it never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +85,35 @@ impl ClusterCopy {
     /// Number of children.
     pub fn child_count(&self) -> usize {
         self.directories.iter().map(|it| it.contents.child_count()).sum()
+    }
+
+    /// Identifies the holder's directories, and its configuration if the copy has that, whatever their positions are.
+    pub fn digests(&self) -> Vec<u32> {
+        let contents: Vec<_> = self.directories.iter().map(|it| &it.contents).collect();
+        let configuration = self.config_version.map(|_| encoding::encode(&(self.holder, &self.config)));
+        let encoded = std::iter::once(encoding::encode(&(self.holder, contents))).chain(configuration);
+        encoded.map(|bytes| stable_hash(&bytes.expect("plain data")) as u32).collect()
+    }
+
+    /// Returns whether this copy is at least as far as another one of its generation, in all directories and in the
+    /// configuration.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.config_version >= other.config_version
+            && directories().all(|id| self.position(id) >= other.position(id))
+    }
+
+    /// Applies only the deletions of a `present` copy that [covers](Self::covers) this one, for a store in which `present`
+    /// doesn't fit. The result has the positions of `present`, so that no slower node brings back what was deleted.
+    #[must_use]
+    pub fn pruned_by(mut self, present: &Self) -> Self {
+        self.config.retain(|(key, _)| present.config.binary_search_by(|(it, _)| it.cmp(key)).is_ok());
+        for (stored, present) in self.directories.iter_mut().zip(&present.directories) {
+            if present.position > LogPosition::ZERO {
+                let contents = Arc::new(stored.contents.pruned_by(&present.contents));
+                *stored = DirectoryCopy { position: present.position, contents };
+            }
+        }
+        Self { is_final: false, config_version: present.config_version, ..self }
     }
 
     /// Takes the holder's directory, if it is at a later position. Returns whether the copy has to be stored again.

@@ -126,6 +126,13 @@ impl Contents {
         Self { children, meta: meta.collect() }
     }
 
+    /// Like [`Self::of`], for a whole directory.
+    pub fn of_directory(directory: &Directory) -> Self {
+        let claims = directory.iter().map(|(name, claim)| (name.clone(), claim.clone()));
+        let meta = directory.all_meta().map(|(key, meta)| (key.clone(), meta.clone()));
+        Self::of(&claims.collect(), meta.collect())
+    }
+
     /// Number of children.
     pub const fn child_count(&self) -> usize {
         self.children.len()
@@ -140,12 +147,8 @@ impl Contents {
         keys: impl Iterator<Item = &'a Name>,
     ) -> Surplus {
         let specs: BTreeMap<_, _> = self.children.iter().map(|child| (&child.name, &child.spec)).collect();
-        let saves = self
-            .children
-            .iter()
-            .filter(|child| !child.saved.is_empty())
-            .map(|child| saved::key_of(&child.name));
-        let kept: BTreeSet<Name> = self.meta.iter().map(|(key, _)| key.clone()).chain(saves).collect();
+        let kept: BTreeSet<Name> =
+            self.meta.iter().map(|(key, _)| key.clone()).chain(self.keys_of_saves()).collect();
 
         let children =
             children.filter(|(name, spec)| specs.get(name) != Some(spec)).map(|(name, _)| name.clone());
@@ -156,6 +159,47 @@ impl Contents {
             children: children.take(PART_ITEMS_MAX).collect(),
             meta: keys.take(PART_ITEMS_MAX).cloned().collect(),
         }
+    }
+
+    /// Returns these contents without what `present` no longer has. What is new in `present`, or has grown, stays as it was.
+    pub(super) fn pruned_by(&self, present: &Self) -> Self {
+        let present_children: BTreeMap<_, _> = present.children.iter().map(|it| (&it.name, it)).collect();
+        let present_meta: BTreeMap<_, _> = present.meta.iter().map(|(key, value)| (key, value)).collect();
+        let present_saves: BTreeSet<Name> = present.keys_of_saves().collect();
+
+        let mut meta = BTreeMap::new();
+        for (key, stored) in &self.meta {
+            match present_meta.get(key) {
+                // A deletion in a tree or a set of shards begins by changing its record.
+                Some(&value) if value.len() <= stored.len() || is_structure(key) => {
+                    meta.insert(key.clone(), value.clone())
+                }
+                // A child that runs again has taken its saved state out of the metadata.
+                None if !present_saves.contains(key) => None,
+                _ => meta.insert(key.clone(), stored.clone()),
+            };
+        }
+
+        let mut children = Vec::new();
+        for stored in &self.children {
+            let key = saved::key_of(&stored.name);
+            match present_children.get(&stored.name) {
+                Some(&child) if child.len() <= stored.len() || child.spec != stored.spec => {
+                    children.push(child.clone())
+                }
+                Some(_) => children.push(stored.clone()),
+                // A child that has exited may leave its saved state behind.
+                None if !stored.saved.is_empty() && present_meta.contains_key(&key) => {
+                    meta.insert(key, Saved::brought(stored.name.clone(), stored.saved.clone()).encode());
+                }
+                None => {}
+            }
+        }
+        Self { children, meta: meta.into_iter().collect() }
+    }
+
+    fn keys_of_saves(&self) -> impl Iterator<Item = Name> {
+        self.children.iter().filter(|child| !child.saved.is_empty()).map(|child| saved::key_of(&child.name))
     }
 
     /// Splits the contents into at least one part. All nodes get the same parts.
@@ -195,6 +239,11 @@ impl KeptChild {
         let name_len = self.name.as_bytes().len();
         name_len + self.spec.args.len() + self.value.len() + self.handover_state.len() + self.saved.len()
     }
+}
+
+/// Returns whether a key has the record of a tree or of a set of shards.
+fn is_structure(key: &Name) -> bool {
+    [MetaKey::Tree, MetaKey::Shards].iter().any(|it| key.as_bytes().starts_with(it.name().as_bytes()))
 }
 
 /// Returns a value of the metadata as another cluster can use it. `None` if the other cluster has its own value.

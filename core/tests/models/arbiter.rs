@@ -110,6 +110,7 @@ impl World {
             name: config.name.clone(),
             holder: FIRST,
             ancestors: Descent::default(),
+            inherited: Vec::new(),
             recoveries: 0,
             time: wall_clock(0, 0),
             window: if scenario == Scenario::ShorterWindow { 2 * WINDOW } else { WINDOW },

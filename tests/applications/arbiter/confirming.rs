@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use tumen::testing::TestCluster;
+use tumen::names::ChildSpec;
 
 use super::keeping::{noise, start_again};
 use super::{Job, SECOND, TRACES, WINDOW, assert_reason, draw, replaced_within, setup, start, trace};
@@ -114,46 +114,117 @@ async fn a_full_copy_rejects_what_would_grow_it_until_a_deletion() {
     node.put_meta("late", &late).await.unwrap();
 }
 
-async fn replace_frozen_pods(pods: usize, successor_dies: bool) -> TestCluster {
-    drop(TRACES.take());
-    let cluster = start(pods, setup).await;
-    cluster.any_node().start_child::<Job>("gone", ()).await.unwrap();
-    assert_eq!(draw(&cluster, "gone").await, 1);
-    cluster.any_node().put_meta("gone", &1).await.unwrap();
+#[tokio::test]
+async fn a_deletion_in_an_overfull_copy_survives_a_crash() {
+    let own = super::keeping::Own::keeping(8000);
+    let cluster = own.start().await;
+    let node = cluster.node(0);
+    node.start_child::<Job>("gone", ()).await.unwrap();
+    node.put_meta("gone", &1).await.unwrap();
+    node.put_meta("kept", &1).await.unwrap();
+    node.cluster_config().set("gone", 1).await.unwrap();
+    assert_eq!(draw(&cluster, "job").await, 1);
 
-    let frozen = cluster.numbers();
-    for pod in &frozen {
-        cluster.freeze(*pod);
-        cluster.arbiter().cut_off(*pod);
+    // Changes that fail stay in memory, so together they can exceed the limit.
+    own.copy.stop();
+    for key in 0..6 {
+        let error = node.put_meta(format!("late-{key}"), &noise(&cluster, 3000)).await.unwrap_err();
+        assert_eq!(error.code(), "not_durable");
     }
-    let successor = cluster.add_node().await;
-    cluster.split(&frozen);
-    sleep(WINDOW).await;
-    replaced_within(&cluster, trace("job").fence, 3 * WINDOW).await;
-    cluster.node(successor).terminate_child("gone").await.unwrap();
-    assert!(cluster.node(successor).delete_meta("gone").await.unwrap());
-    if successor_dies {
-        cluster.kill(successor).await;
-    }
+    own.copy.heal();
+    sleep(2 * WINDOW).await;
+    assert_reason(&cluster, 0, "arbiter_copy_behind", "exceeds");
 
-    cluster.heal();
-    cluster.arbiter().heal();
-    sleep(3 * WINDOW).await;
-    cluster.settle().await;
-    cluster
+    node.terminate_child("gone").await.unwrap();
+    assert!(node.delete_meta("gone").await.unwrap());
+    node.cluster_config().delete("gone").await.unwrap();
+    // The stored copy has the position of this change, but not its content.
+    assert_eq!(node.put_meta("kept", &2).await.unwrap_err().code(), "not_durable");
+    cluster.kill_all().await;
+
+    let node = cluster.node(start_again(&cluster).await);
+    assert!(node.lookup("gone").is_none());
+    assert_eq!(node.get_meta::<u8>("gone").unwrap(), None);
+    assert_eq!(node.cluster_config().get::<u8>("gone").unwrap(), None);
+    assert_eq!(node.get_meta("kept").unwrap(), Some(1));
+    assert_eq!(draw(&cluster, "job").await, 2);
 }
 
 #[tokio::test]
-async fn a_pod_that_returns_brings_nothing_back_that_its_successor_has_deleted() {
-    for (pods, successor_dies) in [(1, false), (1, true), (3, false), (3, true)] {
-        let cluster = replace_frozen_pods(pods, successor_dies).await;
-        let node = cluster.node(0);
-        assert!(node.lookup("gone").is_none(), "{pods} pods, {successor_dies}");
-        assert_eq!(node.get_meta::<u8>("gone").unwrap(), None);
+async fn an_overfull_copy_gets_all_changes_once_they_fit() {
+    let own = super::keeping::Own::keeping(8000);
+    let cluster = own.start().await;
+    let node = cluster.node(0);
+    node.put_meta("early", &1).await.unwrap();
+    own.copy.stop();
+    for key in 0..6 {
+        node.put_meta(format!("late-{key}"), &noise(&cluster, 2000)).await.unwrap_err();
+    }
+    own.copy.heal();
 
-        node.start_child::<Job>("gone", ()).await.unwrap();
-        assert_eq!(draw(&cluster, "gone").await, 1);
-        cluster.kill_all().await;
+    for key in 1..6 {
+        assert!(node.delete_meta(format!("late-{key}")).await.unwrap());
+    }
+    cluster.kill_all().await;
+    let node = cluster.node(start_again(&cluster).await);
+    assert!(node.get_meta::<String>("late-0").unwrap().is_some());
+    assert_eq!(node.get_meta::<String>("late-5").unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_caller_node_waits_for_the_copy_too() {
+    let long_window = |node| setup(node).arbiter_window(60 * SECOND);
+    let cluster = start(2, long_window).await;
+    cluster.deploy(move |node| long_window(node).caller(true));
+    let caller = cluster.node(cluster.add_node().await);
+    caller.ready().await.unwrap();
+    cluster.deploy(long_window);
+
+    cluster.arbiter().stop();
+    assert_eq!(caller.put_meta("key", &1).await.unwrap_err().code(), "not_durable");
+    cluster.arbiter().heal();
+    caller.put_meta("key", &2).await.unwrap();
+    caller.start_child_with::<Job>("late", (), ChildSpec::new().value("shown")).await.unwrap();
+    cluster.kill_all().await;
+
+    let node = cluster.node(cluster.add_node().await);
+    sleep(90 * SECOND).await;
+    assert_eq!(node.get_meta("key").unwrap(), Some(2));
+    assert_eq!(node.lookup("late").unwrap().value, "shown");
+}
+
+#[tokio::test]
+async fn an_accepted_loss_of_directories_loses_no_acknowledged_change() {
+    let cluster = start(5, setup).await;
+    cluster.deploy(|node| setup(node).weight(0));
+    for _ in 0..2 {
+        cluster.add_node().await;
+    }
+    cluster.settle().await;
+    let leader = leader_first(&cluster, 7)[0];
+    let node = cluster.node(leader);
+    // These names reach every directory.
+    for nth in 0..64 {
+        node.start_child::<Job>(format!("child-{nth}"), ()).await.unwrap();
+        assert_eq!(draw(&cluster, &format!("child-{nth}")).await, 1);
+    }
+    for nth in 32..64 {
+        node.terminate_child(format!("child-{nth}")).await.unwrap();
+    }
+
+    // The nodes without weight take over the votes of lost nodes, but no replicas. So the voters keep their majority, but the
+    // directories lose four of their five replicas.
+    let holders: Vec<_> = (0..5).filter(|number| *number != leader).collect();
+    for pair in holders.chunks(2) {
+        join_all(pair.iter().map(|number| cluster.kill(*number))).await;
+        sleep(WINDOW).await;
+    }
+
+    sleep(4 * WINDOW).await;
+    assert_reason(&cluster, leader, "arbiter_takeover", "accepted the loss");
+    for nth in 0..32 {
+        assert_eq!(draw(&cluster, &format!("child-{nth}")).await, 2);
+        assert!(node.lookup(format!("child-{}", nth + 32)).is_none());
     }
 }
 

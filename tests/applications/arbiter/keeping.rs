@@ -45,7 +45,7 @@ impl Tally {
 #[derive(Clone, Default)]
 pub(super) struct Own {
     record: TestArbiter,
-    copy: TestArbiter,
+    pub(super) copy: TestArbiter,
     /// `None`: it keeps no copy, as an older release does.
     len_max: Option<usize>,
 }

@@ -13,18 +13,18 @@ use crate::clients::{leader_first, reason};
 use crate::http_client::http;
 
 /// Cuts pods off from all present pods, and from the arbiter.
-fn isolate(cluster: &TestCluster, pods: &[usize]) {
+pub(super) fn isolate(cluster: &TestCluster, pods: &[usize]) {
     cluster.split(pods);
     pods.iter().for_each(|pod| cluster.arbiter().cut_off(*pod));
 }
 
-fn heal(cluster: &TestCluster) {
+pub(super) fn heal(cluster: &TestCluster) {
     cluster.heal();
     cluster.arbiter().heal();
 }
 
 /// Starts a pod that doesn't reach the `absent` ones, and waits for its singleton.
-async fn start_successor(cluster: &TestCluster, absent: &[usize]) -> usize {
+pub(super) async fn start_successor(cluster: &TestCluster, absent: &[usize]) -> usize {
     let pod = cluster.add_node().await;
     cluster.split(absent);
     sleep(WINDOW).await;
@@ -33,7 +33,7 @@ async fn start_successor(cluster: &TestCluster, absent: &[usize]) -> usize {
 }
 
 /// Returns the places of the former copies.
-async fn former_copies(cluster: &TestCluster, pod: usize) -> Vec<usize> {
+pub(super) async fn former_copies(cluster: &TestCluster, pod: usize) -> Vec<usize> {
     let (status, text) = http(cluster, pod, "GET /cluster/arbiter/former-copies", &[], "").await;
     assert_eq!(status, 200, "{text}");
     (1..=4).filter(|place| text.contains(&format!(r#""place":{place}"#))).collect()

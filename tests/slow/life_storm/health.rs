@@ -24,8 +24,14 @@ const GAP_MAX: Duration = Duration::from_secs(3);
 const RETURNS_WITHIN: Duration = Duration::from_secs(10);
 
 /// The reasons that rightly outlast their step: notices of losses and risks, and what waits for time or for an operator.
-const NOTICES: [&str; 5] =
-    ["arbiter_takeover", "arbiter_data_at_risk", "arbiter_went_back", "writes_maybe_lost", "failback_paused"];
+const NOTICES: [&str; 6] = [
+    "arbiter_takeover",
+    "arbiter_former_copy",
+    "arbiter_data_at_risk",
+    "arbiter_went_back",
+    "writes_maybe_lost",
+    "failback_paused",
+];
 
 /// The present runs of failures, by calling node and target.
 pub(super) type Failures = BTreeMap<String, Run>;

@@ -29,7 +29,8 @@ use tumen_core::names::registry::era::Era;
 
 pub(crate) use self::ending::store_last_copy;
 pub(super) use self::ending::store_late_changes;
-pub(super) use self::preserving::{histories, preserve_own_data};
+pub(crate) use self::preserving::preserve_before_rejoining;
+pub(super) use self::preserving::{histories, inherited_digests, preserve_own_data};
 pub(super) use self::restoring::{adopt_copy, describe_copy_in_claim, must_wait_for_restore, read_copy};
 use super::{collect_facts, swap};
 
@@ -304,6 +305,13 @@ async fn try_storing(
     }
     let mut fetched = copy_client.store.read().await?;
     let (mut next, is_news, reason) = match fetched.copy.take_if(|it| it.holder == local_copy.holder) {
+        // Its positions are ahead of its contents, so a merge would take too little.
+        Some(stored) if fetched.stored.header.is_pruned => {
+            if !local_copy.is_complete() || !local_copy.covers(&stored) {
+                return Err(CopyFailure::Incomplete);
+            }
+            (local_copy.clone(), true, Overwrite::Update)
+        }
         Some(stored) if !awaited.is_empty() && awaited.iter().all(|point| stored.has(*point)) => {
             return Ok(fetched.stored);
         }

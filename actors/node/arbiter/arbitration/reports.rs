@@ -71,6 +71,16 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
     }
     drop(state);
 
+    if let Some((place, at)) = arbitration.copy_client.as_ref().and_then(|it| *it.store.last_former.lock())
+        && at.elapsed() < REPORTED_FOR
+    {
+        let details = format!(
+            "the cluster continues without some changes to children, metadata or configuration, which are kept as the former \
+             copy {place}; see `tumen cluster former-copies`"
+        );
+        add(ArbiterConcern::FormerCopy, details);
+    }
+
     if !arbitration.may_lose_data && parts.view.snapshots.newest().is_some_and(|it| is_data_at_risk(&it)) {
         let details = "entities, replicated state and the key-value store are only in the memory of one node, and are lost \
                        when it stops or restarts; the arbiter keeps no copy of them";

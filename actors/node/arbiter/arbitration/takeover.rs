@@ -14,6 +14,7 @@ use tumen_core::ids::{PartitionId, Version};
 use super::{collect_facts, keeping, losses, reports, swap};
 use crate::cluster::consensus::StoredRaftState;
 use crate::maintenance_timer;
+use crate::names::registry::reclaim::PreviousChildren;
 use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::consensus::raft_events;
@@ -142,6 +143,7 @@ async fn claim_record(
     };
     let histories = keeping::histories(parts, arbitration, survivor);
     let fetched = keeping::read_copy(parts, arbitration, &histories).await?;
+    let digests = keeping::inherited_digests(parts, &histories, fetched.as_ref()).await;
     let mut store = arbitration.store.lock().await;
     arbitration.read(&parts.clock, &mut store).await.map_err(failed)?;
 
@@ -152,7 +154,7 @@ async fn claim_record(
         && is_unchanged()
         && let Some(claim) = watch.claim(&local)
         && let Some(claim) =
-            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), &histories)
+            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), &histories, digests)
         && swap(parts, arbitration, &mut store, &claim).await.inspect_err(note_failure).map_err(failed)?
         && is_unchanged()
     {
@@ -204,7 +206,14 @@ pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitrat
 
     // Another survivor may still take over, and continue this cluster in a later generation.
     let next_generation = parts.view.snapshots.newest().map_or(0, |it| it.version.0 + LEAP / 2);
-    bootstrap::leave_cluster(parts, lineage.cluster).await;
+    // Without a copy, an unrelated cluster has never had these children, and nothing else would keep them.
+    let holder = arbitration.state.lock().watch.stored().map(|it| it.holder);
+    let is_succeeded = holder.is_some_and(|it| lineage.is_succeeded_by(&it));
+    let children = match arbitration.copy_client {
+        None if !is_succeeded => PreviousChildren::Claimed,
+        _ => PreviousChildren::LeftToSuccessor,
+    };
+    bootstrap::leave_cluster(parts, lineage.cluster, children).await;
     parts.view.allow_rejoin(lineage.cluster, Version(next_generation));
     parts.view.forget_leader();
     recovering::greet_again(parts);

@@ -37,6 +37,8 @@ pub(crate) enum Form {
     Whole,
     /// In parts, unless it is small.
     Parts,
+    /// As one text, with the mark of a [pruned](Header::is_pruned) copy.
+    Pruned,
 }
 
 /// A copy as it was read or written.
@@ -56,7 +58,7 @@ impl Stored {
     }
 
     pub(crate) fn has_form(&self, form: Form) -> bool {
-        self.header.parts.is_empty() == (form == Form::Whole || self.header.len <= SMALL_LEN_MAX)
+        self.header.parts.is_empty() == (form != Form::Parts || self.header.len <= SMALL_LEN_MAX)
     }
 }
 
@@ -93,6 +95,8 @@ pub(crate) struct Store {
     rejection: Mutex<Option<(Instant, String)>>,
     /// The cookies for which this node has sealed all texts.
     sealed_for: Mutex<Vec<Cookie>>,
+    /// The place of the former copy that this node has saved last, with the time of that write.
+    pub(crate) last_former: Mutex<Option<(usize, Instant)>>,
 }
 
 impl Store {
@@ -104,6 +108,7 @@ impl Store {
             window,
             rejection: Mutex::new(None),
             sealed_for: Mutex::default(),
+            last_former: Mutex::default(),
         }
     }
 
@@ -301,9 +306,10 @@ fn plan_writes(
     len_max: usize,
     taken: &[usize],
 ) -> Result<Writes, CopyFailure> {
-    let whole = draft.whole();
+    let whole = if form == Form::Pruned { draft.pruned() } else { draft.whole() };
     let len = whole.len();
-    if len > len_max {
+    // A pruned copy is about as long as the stored one at most, and nothing else can make room.
+    if len > len_max && form != Form::Pruned {
         return Err(CopyFailure::TooLarge { len, len_max });
     }
 

@@ -30,6 +30,8 @@ const HEAD: &str = "tumen-copy=2";
 const PART: &str = "tumen-part=1";
 /// The prefix of a previous copy that this version cannot read. The copy's texts follow, each after a `|`.
 pub(super) const UNREADABLE: &str = "tumen-copy=?";
+/// Ends the header of a whole copy that is [pruned](Header::is_pruned).
+const PRUNED: &str = "pruned";
 /// Where each text has its id.
 const ID: Range<usize> = 13..29;
 
@@ -54,6 +56,8 @@ pub(crate) struct Header {
     pub(crate) time: Option<UnixMillis>,
     /// Length of the copy as one text.
     pub(crate) len: usize,
+    /// True if the copy has only the deletions up to its positions, because the other changes don't fit.
+    pub(crate) is_pruned: bool,
     /// Its parts, from the oldest.
     pub(super) parts: Vec<Link>,
 }
@@ -101,12 +105,13 @@ impl Header {
         let mut fields = words.next()?.split(',').skip(1);
         let time = fields.next().and_then(|time| time.parse().ok()).map(UnixMillis);
         if format == WHOLE {
-            return Some(Self { time, len: head.len(), parts: Vec::new() });
+            let is_pruned = fields.next() == Some(PRUNED);
+            return Some(Self { time, len: head.len(), is_pruned, parts: Vec::new() });
         }
 
         let len = fields.next()?.parse().ok()?;
         let parts: Vec<Link> = fields.map(parse_link).collect::<Option<_>>()?;
-        (format == HEAD && parts.len() <= PARTS_MAX).then_some(Self { time, len, parts })
+        (format == HEAD && parts.len() <= PARTS_MAX).then_some(Self { time, len, is_pruned: false, parts })
     }
 }
 
@@ -138,6 +143,10 @@ impl Draft {
 
     pub(super) fn whole(&self) -> String {
         format!("{WHOLE} {:016x},{} {}", self.id, self.time, self.frame)
+    }
+
+    pub(super) fn pruned(&self) -> String {
+        format!("{WHOLE} {:016x},{},{PRUNED} {}", self.id, self.time, self.frame)
     }
 
     /// Plans a write that keeps as many of the `stored` parts as possible. `len` is the length of the whole text.

@@ -203,8 +203,8 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     // This comes last, so that nothing removes a finding that stands for a reason.
     let own_reasons = super::cluster_health::reasons_where(client, |_| true)?;
     found.extend(work::findings(&own_reasons));
-    arbiter::drop_effects(&mut found, &own_reasons);
     reasons::add_remaining(&mut found, &survey, &own_reasons);
+    let outage_note = arbiter::drop_effects(&mut found, &own_reasons);
     found.sort_by_key(arbiter::rank);
 
     // An older format is no problem: an operator keeps it for as long as the upgrade may be taken back.
@@ -214,7 +214,8 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
     let in_memory = arbiter::memory_note(&cluster, &config);
     let shedding = crate::commands::configuration::limits::shedding_off(client)?;
-    let notes = work::notes(client, &cluster, &survey);
+    let mut notes = work::notes(client, &cluster, &survey);
+    notes.extend(outage_note);
 
     if json {
         let mut report = serde_json::json!({ "findings": found });

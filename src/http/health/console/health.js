@@ -18,6 +18,7 @@ const ADVICE = {
   arbiter_paused: "Do not recover the cluster. Repair the arbiter, and the cluster resumes automatically.",
   arbiter_waiting: "Check that the nodes can reach each other.",
   arbiter_data_at_risk: "Set `data_dir`, or run more nodes and replace them one by one. `arbiter_may_lose_data` accepts the risk.",
+  arbiter_former_copy: "`tumen cluster former-copies` lists, restores and deletes former copies.",
   arbiter_off: "Finish the deploy that adds or removes the arbiter.",
   arbiter_went_back: "Protect the arbiter's record from deletion, and replicate its store synchronously.",
   arbiter_copy_behind: "Keep a node running until the copy is stored again. The leader's log has the reason.",

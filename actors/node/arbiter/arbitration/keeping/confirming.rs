@@ -10,8 +10,8 @@ use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 
 use super::{Outlook, record_outcome, refresh, store_copy};
 use crate::clock;
-use crate::names::registry::copy_waits::Room;
-use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Stored};
+use crate::names::registry::copy_waits::{Awaited, Room};
+use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Form, Overwrite, Stored};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 
@@ -54,13 +54,20 @@ pub(super) async fn confirm(
         record_outcome(parts, arbitration, copy_client, lineage, &outcome).await;
     }
 
-    let failure = outcome.as_ref().err().map(ToString::to_string);
+    let is_served = |it: &Awaited| it.lineage == lineage && points.binary_search(&it.point).is_ok();
+    let mut failure = outcome.as_ref().err().map(ToString::to_string);
     let is_confirmed = outcome.is_ok() && arbitration.copy_status().is_valid;
-    if is_confirmed || is_too_large {
-        waits.finish(|awaited| {
-            let is_served = awaited.lineage == lineage && points.binary_search(&awaited.point).is_ok();
-            is_served.then(|| failure.clone().filter(|_| !awaited.is_deletion).map_or(Ok(()), Err))
-        });
+    if is_confirmed {
+        waits.finish(|it| is_served(it).then_some(Ok(())));
+    } else if is_too_large {
+        waits.finish(|it| failure.clone().filter(|_| is_served(it) && !it.is_deletion).map(Err));
+        // Only deletions can make room, so they are stored without the changes that don't fit.
+        if waits.has(is_served) {
+            match store_deletions(arbitration, copy_client, current).await {
+                Ok(()) => waits.finish(|it| (is_served(it) && it.is_deletion).then_some(Ok(()))),
+                Err(err) => failure = Some(err.to_string()),
+            }
+        }
     }
     waits.set_failure(failure);
 
@@ -72,6 +79,24 @@ pub(super) async fn confirm(
         Err(_) => arbitration.retry_delay(),
     };
     sleep(pause).await;
+}
+
+/// Removes from the stored copy what `local_copy` no longer has.
+async fn store_deletions(
+    arbitration: &Arbitration,
+    copy_client: &CopyClient,
+    local_copy: &ClusterCopy,
+) -> Result<(), CopyFailure> {
+    // No takeover restores an invalid copy, so nothing can return from it.
+    if !arbitration.copy_status().is_valid {
+        return Ok(());
+    }
+
+    let mut fetched = copy_client.store.read().await?;
+    let stored = fetched.copy.take().filter(|it| it.holder == local_copy.holder && local_copy.covers(it));
+    let pruned = stored.ok_or(CopyFailure::Incomplete)?.pruned_by(local_copy);
+    let time = fetched.time().unwrap_or_default();
+    copy_client.store.replace(fetched, pruned, time, Form::Pruned, Overwrite::Update).await.map(drop)
 }
 
 /// A store may keep the record and the copy's head in one object, so that each write of the copy fails a renewal that is

@@ -1,16 +1,24 @@
-//! If two histories are [unrelated](Kinship), saves the one that loses as a *previous copy*.
+//! Saves the data that a cluster continues without as a *previous copy*, because an operator may still want it.
 //!
-//! Only timestamps decide between such histories, so an operator may still want the losing one.
+//! That is the one of two [unrelated](Kinship) histories that loses, and what a returning node knows beyond the copy that its
+//! successor has adopted.
 
-use tumen_core::cluster::arbiter::{Histories, Kinship, Record};
+use std::sync::Arc;
+
+use tumen_core::cluster::arbiter::{Histories, Kinship, Record, is_copy_awaited};
+use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
+use tumen_core::ids::{GroupId, LogPosition};
+use tumen_core::names::Directory;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
+use tumen_core::names::arbiter::kept::Contents;
 use tumen_core::time::UnixMillis;
 
 use super::{refresh, serves_in};
 use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, FetchedCopy};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
+use crate::{codec, maintenance_timer};
 
 /// Returns what this node knows about its own descent, and about that of the record's holder.
 pub(in crate::node::arbiter::arbitration) fn histories(
@@ -29,43 +37,130 @@ pub(in crate::node::arbiter::arbitration) fn histories(
     }
 }
 
-/// Saves this node's data before it gives way to the record's holder, unless that holder descends from the data.
+/// Returns the digests of the data with which a takeover by this node continues.
+pub(in crate::node::arbiter::arbitration) async fn inherited_digests(
+    parts: &NodeParts,
+    histories: &Histories,
+    fetched: Option<&FetchedCopy>,
+) -> Vec<u32> {
+    let stored = fetched.and_then(|it| it.copy.clone());
+    let Some(mut inherited) = stored.or_else(|| histories.survivor.map(ClusterCopy::new)) else {
+        return Vec::new();
+    };
+    if let Some(survivor) = histories.survivor {
+        inherited.merge(&own_data(parts, survivor).await);
+    }
+    inherited.digests()
+}
+
+/// Returns all that this node has of its lineage, even if it has met no leader since its start.
+async fn own_data(parts: &NodeParts, survivor: Lineage) -> ClusterCopy {
+    let (mut own, _) = refresh(parts, ClusterCopy::new(survivor)).await;
+    // The table has only the entries that are known to be committed.
+    for held in parts.runtime.replication.replicas().replica_contents() {
+        let id = held.partition;
+        let known = if id.group == GroupId::Names { own.position(id) } else { LogPosition::ZERO };
+        if known > LogPosition::ZERO
+            && known < held.last
+            && let Some((position, state)) = parts.runtime.replication.replicas().directory_at_end(id).await
+            && let Ok(directory) = codec::read_state::<Directory>(&state)
+        {
+            own.update_directory(id, position, Arc::new(Contents::of_directory(&directory)));
+        }
+    }
+    if let Some(configuration) = own_configuration(parts, survivor) {
+        own.update_configuration(&configuration);
+    }
+    own
+}
+
+/// Returns the newest configuration that this node has of its lineage, as a voter or from a leader.
+pub(super) fn own_configuration(parts: &NodeParts, survivor: Lineage) -> Option<Arc<Configuration>> {
+    let committed = parts.raft.stored_state().ok().map(|it| it.state).filter(|it| it.bootstrap.is_some());
+    let known =
+        parts.configuration.of(survivor.cluster).into_iter().chain(committed.map(|it| it.configuration));
+    known.max_by_key(|it| it.version())
+}
+
+/// Saves this node's data before it gives way to the record's holder, unless that holder has inherited all of it.
 pub(in crate::node::arbiter::arbitration) async fn preserve_own_data(
     parts: &NodeParts,
     arbitration: &Arbitration,
     lineage: Lineage,
 ) -> Result<(), CopyFailure> {
-    let Some(copy_client) = &arbitration.copy_client else { return Ok(()) };
     let Some(record) = arbitration.state.lock().watch.stored().cloned() else { return Ok(()) };
     let histories = histories(parts, arbitration, Some(lineage));
-    if matches!(histories.kinship(record.holder, record.time), Kinship::Same | Kinship::Descendant) {
-        return Ok(());
+    preserve_against(parts, arbitration, &histories, histories.kinship(record.holder, record.time))
+        .await
+        .map(drop)
+}
+
+/// Like [`preserve_own_data`], for a node that has met its successor, perhaps before it has read the successor's claim. It
+/// retries until the arbiter responds.
+pub(crate) async fn preserve_before_rejoining(parts: &NodeParts, lineage: Lineage) {
+    let Some(arbitration) = &parts.arbitration else { return };
+    if arbitration.copy_client.is_none() || has_copy_all(parts) {
+        return;
     }
 
-    let (own, _) = refresh(parts, ClusterCopy::new(lineage)).await;
-    if own.is_empty() { Ok(()) } else { preserve(copy_client, own, histories.own_time()).await }
+    while !parts.lifecycle.is_stopping() {
+        let read = arbitration.read(&parts.clock, &mut *arbitration.store.lock().await).await;
+        let outcome = match read {
+            Ok(_) => preserve_own_data(parts, arbitration, lineage).await.map_err(|err| err.to_string()),
+            Err(err) => Err(err.to_string()),
+        };
+        let Err(err) = outcome else { return };
+        tracing::warn!(why = %err, "children of this node not preserved as a former copy, retrying");
+        maintenance_timer::sleep(arbitration.retry_delay()).await;
+    }
 }
 
 /// Saves the survivor's data or the copy, whichever a takeover would overwrite. Returns the copy that it may then adopt.
 pub(super) async fn preserve_loser(
     parts: &NodeParts,
+    arbitration: &Arbitration,
     copy_client: &CopyClient,
     histories: &Histories,
     fetched: FetchedCopy,
 ) -> Result<FetchedCopy, CopyFailure> {
-    let Some((survivor, copy)) = histories.survivor.zip(fetched.copy.as_ref()) else { return Ok(fetched) };
+    let Some(copy) = &fetched.copy else { return Ok(fetched) };
     let time = fetched.time().unwrap_or_default();
     match histories.kinship(copy.holder, time) {
-        Kinship::Same | Kinship::Descendant => return Ok(fetched),
         Kinship::UnrelatedEarlier => preserve(copy_client, copy.clone(), time).await?,
-        Kinship::UnrelatedLater => {
-            let (own, _) = refresh(parts, ClusterCopy::new(survivor)).await;
-            if !own.is_empty() {
-                preserve(copy_client, own, histories.own_time()).await?;
-            }
-        }
+        kinship if preserve_against(parts, arbitration, histories, kinship).await? => {}
+        _ => return Ok(fetched),
     }
     copy_client.store.read().await
+}
+
+/// Saves the survivor's data, if data of this kinship replaces it and may lack some of it. Returns whether it has done so.
+async fn preserve_against(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    histories: &Histories,
+    kinship: Kinship,
+) -> Result<bool, CopyFailure> {
+    let Some((copy_client, survivor)) = arbitration.copy_client.as_ref().zip(histories.survivor) else {
+        return Ok(false);
+    };
+    if kinship == Kinship::Same || (kinship == Kinship::Descendant && has_copy_all(parts)) {
+        return Ok(false);
+    }
+
+    let own = own_data(parts, survivor).await;
+    let inherited =
+        arbitration.state.lock().watch.stored().map(|it| it.inherited.clone()).unwrap_or_default();
+    let is_inherited =
+        kinship == Kinship::Descendant && own.digests().iter().all(|it| inherited.contains(it));
+    if own.is_empty() || is_inherited {
+        return Ok(false);
+    }
+    preserve(copy_client, own, histories.own_time()).await.map(|()| true)
+}
+
+/// Returns whether the copy has every change that this node's cluster has acknowledged.
+pub(super) fn has_copy_all(parts: &NodeParts) -> bool {
+    parts.view.snapshots.newest().is_some_and(|it| is_copy_awaited(&it))
 }
 
 /// Saves a stored copy that doesn't belong to the `serving` lineage. Returns what the caller may then replace.
@@ -106,6 +201,6 @@ async fn preserve(copy_client: &CopyClient, copy: ClusterCopy, time: UnixMillis)
     if !is_lasting {
         return Err(err);
     }
-    tracing::error!(why = %err, "children of an unrelated cluster not preserved as a former copy, continuing without them");
+    tracing::error!(why = %err, "children of a previous cluster not preserved as a former copy, continuing without them");
     Ok(())
 }

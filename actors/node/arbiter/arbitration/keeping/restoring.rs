@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{CopyStatus, Histories, Kinship, Loss, Record, is_copy_awaited};
+use tumen_core::cluster::arbiter::{CopyStatus, Histories, Kinship, Loss, Record};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
@@ -61,7 +61,7 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
     }
 
     date_copy(arbitration, &mut fetched);
-    let preserving = preserving::preserve_loser(parts, copy_client, histories, fetched);
+    let preserving = preserving::preserve_loser(parts, arbitration, copy_client, histories, fetched);
     let mut fetched = preserving.await.map_err(|err| block_takeover(copy_client, err))?;
     date_copy(arbitration, &mut fetched);
     Ok(Some(fetched))
@@ -108,7 +108,7 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     let table = parts.runtime.names.table();
     let held = parts.runtime.replication.replicas().replica_contents();
     // Otherwise the nodes add what their tables have to the replicas.
-    let has_copy_all = parts.view.snapshots.newest().is_some_and(|it| is_copy_awaited(&it));
+    let has_copy_all = preserving::has_copy_all(parts);
     let mut is_any_restored = false;
     for directory in directories() {
         let logged = held.iter().find(|it| it.partition == directory).map(|it| it.last).unwrap_or_default();
@@ -118,9 +118,7 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
         is_any_restored |= is_outdated;
     }
 
-    let committed = parts.raft.stored_state().map(|it| it.state.configuration).unwrap_or_default();
-    let followed = parts.configuration.of(survivor.cluster).filter(|it| it.version() > committed.version());
-    let own = followed.unwrap_or(committed);
+    let own = preserving::own_configuration(parts, survivor).unwrap_or_default();
     let newer = inherited.configuration_after(Some(survivor), &own);
     if !is_any_restored {
         return Ok(newer);
@@ -138,6 +136,7 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     previous_record: Option<&Record>,
     fetched: Option<&FetchedCopy>,
     histories: &Histories,
+    digests: Vec<u32>,
 ) -> Option<Record> {
     let is_bootstrapper = histories.survivor.is_none();
     if claim.copy_status.is_valid && fetched.is_none() {
@@ -158,6 +157,7 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     claim.copy_status.adopted_at = copy.map(|_| claim.time);
     claim.ancestors =
         histories.ancestors(copy.map(|it| (it.holder, claim.copy_status.copy_time.unwrap_or_default())));
+    claim.inherited.splice(..0, digests);
 
     if is_bootstrapper {
         let loss = match (copy, previous_record) {

@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 use tumen_core::time::UnixMillis;
-use tumen_core::wire::stable_hash;
 
 use super::{FetchedCopy, Form, Store};
 use crate::node::arbiter::cluster_copy::slots::{CopyFailure, HEAD, Overwrite};
 use crate::node::arbiter::cluster_copy::text::{
-    Header, UNREADABLE, content_of, decode, id_of, is_former_copy, with_id,
+    Header, UNREADABLE, content_of, decode, id_of, is_former_copy,
 };
 use crate::task;
 
@@ -43,10 +43,29 @@ impl Store {
     /// version.
     pub(crate) async fn preserve(&self, copy: ClusterCopy, time: UnixMillis) -> Result<(), CopyFailure> {
         let fetched = Arc::new(self.read().await?);
+        let former_copies = self.former_copies().await?;
+        let former_count = former_copies.len();
+        // The nodes of one cluster may each know a little more, and must not fill all places with that.
+        for (place, _) in former_copies {
+            let Some(version) = self.places.peek(place).await?.map(|it| it.version) else { continue };
+            let mut former = match self.read_former(place).await {
+                Ok(Some(former)) if former.holder == copy.holder => former,
+                Ok(_) | Err(CopyFailure::Unreadable) => continue,
+                Err(err) => return Err(err),
+            };
+            if !former.merge(&copy) {
+                return Ok(());
+            }
+            let text = self.encode(&fetched, &Arc::new(former), time, Form::Whole, Vec::new()).await?.head;
+            return self.write_former(place, Some(&version), &text).await;
+        }
+
         let text = self.encode(&fetched, &Arc::new(copy), time, Form::Whole, Vec::new()).await?.head;
-        // Nodes with the same data choose the same id, so they take only one place.
-        let text = with_id(&text, stable_hash(content_of(&text).as_bytes()));
         let Some((place, version)) = self.find_slot(&fetched, &text).await? else { return Ok(()) };
+        // Another node may have saved this cluster's data since the search above.
+        if self.former_copies().await?.len() > former_count {
+            return Err(CopyFailure::Outrun);
+        }
 
         // This fails the commit of a writer that has just put a part into that place.
         if fetched.stored.id.is_some() {
@@ -89,6 +108,7 @@ impl Store {
     async fn write_former(&self, place: usize, version: Option<&str>, text: &str) -> Result<(), CopyFailure> {
         let swap = self.places.overwrite(place, version, text, Overwrite::SettingAside);
         swap.await.inspect_err(|err| self.note_rejection(err))?;
+        *self.last_former.lock() = Some((place, Instant::now()));
         tracing::warn!(place, "copy of a former cluster set aside, see `tumen cluster former-copies`");
         Ok(())
     }
@@ -129,6 +149,7 @@ impl Store {
             return Ok(false);
         };
         self.places.overwrite(place, Some(&record.version), "", Overwrite::Deletion).await?;
+        self.last_former.lock().take_if(|(saved_in, _)| *saved_in == place);
         Ok(true)
     }
 

@@ -26,6 +26,7 @@ const ADVICE: &[(&str, &str)] = &[
         "arbiter_data_at_risk",
         "Set `data_dir`, or run more nodes and replace them one by one. `arbiter_may_lose_data` accepts the risk.",
     ),
+    ("arbiter_former_copy", "Restore the former copy if you need those changes, or delete it."),
     ("arbiter_off", "Finish the deploy that adds or removes the arbiter."),
     (
         "arbiter_went_back",
@@ -77,13 +78,19 @@ pub(super) fn memory_note(cluster: &Cluster, config: &NodeConfig) -> Option<&'st
     )
 }
 
-/// Drops the findings that blame voters or nodes, if the arbiter has stopped the contacted node.
-pub(super) fn drop_effects(found: &mut Vec<Finding>, own_reasons: &[HealthReason]) {
+/// Keeps only the findings about the arbiter, if it has stopped the contacted node. Nothing is served meanwhile, so the
+/// other checks would blame voters, nodes and partitions. Returns a note if any finding was dropped.
+pub(super) fn drop_effects(found: &mut Vec<Finding>, own_reasons: &[HealthReason]) -> Option<String> {
     let has = |code: &str| own_reasons.iter().any(|reason| reason.code == code);
-    if has("arbiter_paused") || (has("arbiter_failing") && has("no_plan")) {
-        let blamed = ["no_leader", "unserved", "not_created", "too_few_nodes", "too_few_copies"];
-        found.retain(|finding| !blamed.contains(&finding.code));
+    let is_stopped = ["no_plan", "not_member", "no_lease"].into_iter().any(has);
+    if !has("arbiter_paused") && !(has("arbiter_failing") && is_stopped) {
+        return None;
     }
+
+    let count = found.len();
+    found.retain(|finding| finding.code.starts_with("arbiter_"));
+    (found.len() < count)
+        .then(|| "the other checks depend on the arbiter; run the doctor again once it works".to_owned())
 }
 
 /// Sorts an outage of the arbiter before all other findings.
