@@ -166,6 +166,7 @@ struct Inner {
     /// True if the file has [`RAISED_FORMAT`].
     is_raised: AtomicBool,
     previous: PreviousExit,
+    previous_boot: Option<Boot>,
     journal_position: Option<JournalPosition>,
     boot_marks: Mutex<BootMarks>,
     /// Lock of the store's voter. It ensures that only one Raft node at a time uses this store id.
@@ -330,6 +331,7 @@ impl Store {
             is_raised: (format == RAISED_FORMAT).into(),
             node: record,
             previous,
+            previous_boot: last_boot,
             journal_position,
             boot_marks: Mutex::new(boot_marks),
             voter,
@@ -351,6 +353,7 @@ impl Store {
                 boot_marks: Mutex::new(BootMarks::new(node.boot)),
                 node,
                 previous,
+                previous_boot: None,
                 journal_position,
                 voter: Arc::default(),
             }),
@@ -370,6 +373,11 @@ impl Store {
     /// Returns the name of the node that owns the store.
     pub fn node(&self) -> &NodeName {
         &self.inner.node.node
+    }
+
+    /// Returns the boot that had this store open before. It has exited, because a boot locks its store.
+    pub fn previous_boot(&self) -> Option<Boot> {
+        self.inner.previous_boot
     }
 
     /// Returns how the previous boot exited.

@@ -32,7 +32,7 @@ use tumen_core::cluster::placement::coordinator::{
 use tumen_core::cluster::placement::failed_starts;
 use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use tumen_core::cluster::placement::snapshot::{GroupPlan, GroupSpec, Snapshot};
-use tumen_core::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
+use tumen_core::ids::{Boot, Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
 use tumen_core::{MonotonicTime, SortedMap};
 
@@ -76,6 +76,8 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
     /// Returns the last time that any voter that elected this node in `term` heard from a previous leader. The value is
     /// returned only once.
     fn take_last_contact(&self, term: Term) -> Option<MonotonicTime>;
+    /// Returns an earlier boot of this node that has certainly exited.
+    fn exited_boot(&self) -> Option<Boot>;
     /// Returns the voters that this node has announced as leader of `term`.
     fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>>;
     /// Sends a request to one node, which may be this node. Returns `None` if there was no response.
@@ -764,6 +766,9 @@ impl Actor for AssignmentCoordinator {
                     reject_waiting(state, &AskError::NotLeader { leader: Some(self.me.node.clone()) });
                 } else if let Some(contact) = self.environment.take_last_contact(term) {
                     state.coordinator.handle_last_contact(now, term, contact);
+                }
+                if let Some(boot) = self.environment.exited_boot() {
+                    state.coordinator.handle_own_boot_exited(boot);
                 }
                 if let Some(known) = self.environment.known_lease() {
                     state.coordinator.set_known_lease(known);

@@ -13,7 +13,7 @@ use tumen_core::cluster::deploys::kinds::KnownKinds;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::placement::coordinator::Urgency;
 use tumen_core::cluster::placement::snapshot::{GroupPlan, Snapshot};
-use tumen_core::ids::{NodeName, PartitionId, Term};
+use tumen_core::ids::{Boot, NodeName, PartitionId, Term};
 
 use crate::calls::ClusterKinds;
 use crate::cluster::assignment_coordinator::{CoordinatorEnvironment, ProposalOutcome};
@@ -113,6 +113,16 @@ impl CoordinatorEnvironment for NodeEnvironment {
 
     fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>> {
         self.parts.upgrade()?.view.announced_voters(term)
+    }
+
+    fn exited_boot(&self) -> Option<Boot> {
+        let parts = self.parts.upgrade()?;
+        let store = parts.raft.store();
+        let voters = parts.raft.consensus().metrics().borrow().voters.clone();
+        // The directory could be a copy, whose original still runs. Other voters or an arbiter would then have let that
+        // boot serve, so only a sole voter relies on its lock (L15).
+        let is_sole_voter = voters.len() == 1 && voters.contains_key(&store.store_id());
+        store.previous_boot().filter(|_| is_sole_voter && parts.arbitration.is_none())
     }
 
     fn take_last_contact(&self, term: Term) -> Option<MonotonicTime> {

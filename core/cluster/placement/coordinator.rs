@@ -82,7 +82,7 @@ use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::placement::weights::Weights;
-use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use crate::ids::{Boot, Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::mark;
 use crate::time::{MonotonicTime, UnixMillis};
 
@@ -303,6 +303,11 @@ impl Coordinator {
             self.mark_dead(id);
         }
         self.decide(now)
+    }
+
+    /// An earlier boot of this node has certainly exited, so its lease needn't expire.
+    pub fn handle_own_boot_exited(&mut self, boot: Boot) {
+        self.mark_dead(&NodeBoot { node: self.me.name().clone(), boot });
     }
 
     fn mark_dead(&mut self, id: &NodeBoot) {

@@ -179,7 +179,9 @@ impl Coordinator {
         let changed = with_changed_presence(snapshot, &self.departures, |member| {
             self.presence_of(now.moment, snapshot, member)
         });
-        if let Some(members) = changed {
+        if let Some(members) = changed
+            && !self.is_lone_restart(snapshot)
+        {
             // The partitions of lost members do not wait for releases of others.
             let was_moving = self.pending_draft.take().is_some();
             if was_moving {
@@ -230,6 +232,12 @@ impl Coordinator {
             return Vec::new();
         }
         self.repair_primaries(now, term, snapshot, snapshot.members.clone())
+    }
+
+    /// Returns whether the only member is an earlier boot of this node that has exited. One snapshot then replaces that boot
+    /// immediately, because no other node could take its partitions, or join in the same burst.
+    fn is_lone_restart(&self, snapshot: &Snapshot) -> bool {
+        matches!(&snapshot.members[..], [only] if only.name() == self.me.name() && self.known_nodes.is_dead(only.id()))
     }
 
     /// A member is gone if it is proven dead, or if its lease and its grace period have certainly expired and it
@@ -301,7 +309,14 @@ impl Coordinator {
             return Vec::new();
         }
 
-        let admitted = if closes_at.is_some_and(|at| at <= now.moment) { joining } else { Vec::new() };
+        let admitted = if self.is_lone_restart(snapshot) {
+            mark!("coordinator: a lone node replaces its previous boot");
+            vec![self.me.clone()]
+        } else if closes_at.is_some_and(|at| at <= now.moment) {
+            joining
+        } else {
+            Vec::new()
+        };
         let node_returned =
             admitted.iter().any(|info| !info.is_caller() && self.departures.has_gone(info.name()));
         let members = next_members(
