@@ -436,7 +436,7 @@ impl AssignmentCoordinator {
                 });
                 return;
             }
-            Command::Bootstrap(_) | Command::InheritConfiguration(_) => return,
+            Command::Bootstrap(_) | Command::InheritConfiguration(_) | Command::ConfigureAll(_) => return,
         };
 
         let version = outline.version();
@@ -922,7 +922,10 @@ fn log_proposal(command: &Command, before: Option<&Snapshot>) {
         Command::UpdateInSync(steps) => {
             tracing::debug!(steps = steps.len(), "proposing changes of replica sets");
         }
-        Command::Configure(_) | Command::Bootstrap(_) | Command::InheritConfiguration(_) => {}
+        Command::Configure(_)
+        | Command::ConfigureAll(_)
+        | Command::Bootstrap(_)
+        | Command::InheritConfiguration(_) => {}
     }
 }
 

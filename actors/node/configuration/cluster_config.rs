@@ -23,10 +23,12 @@ use tumen_core::cluster::configuration::{
     CatchUp, Change, Configuration, ExpectedVersion, Followed, Invalid, Json, Key, Refused, Write, Written,
 };
 use tumen_core::cluster::consensus::control::{Command, CommandOutcome, ControlState};
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{ClusterId, ConfigVersion, NodeName};
 use tumen_core::partitions::request;
 
+use super::write_queue::WriteQueue;
 use crate::caller::changes;
 use crate::clock::{self, Clock};
 use crate::cluster::config_store::ConfigStore;
@@ -82,6 +84,7 @@ pub(crate) struct ClusterConfig {
     announced_version: Mutex<Option<ConfigVersion>>,
     /// Reported writes that this voter has not applied yet.
     unacked_writes: Mutex<UnackedWrites>,
+    write_queue: Arc<WriteQueue>,
 }
 
 /// Why a write to the cluster's configuration returned no version.
@@ -160,6 +163,7 @@ impl ClusterConfig {
             is_up_to_date: AtomicBool::new(false),
             announced_version: Mutex::default(),
             unacked_writes: Mutex::default(),
+            write_queue: Arc::default(),
         }
     }
 
@@ -292,7 +296,12 @@ impl ClusterConfig {
         if !self.identity.client_writes.begin_write() {
             return ConfigReply::NotLeader(None);
         }
-        match consensus.commit(Command::Configure(write), deadline).await {
+        let outcome = if self.view.snapshots.newest().is_some_and(|it| it.is_at(Release::V0_2_0)) {
+            self.write_queue.commit(consensus, &self.clock, write, deadline).await
+        } else {
+            consensus.commit(Command::Configure(write), deadline).await
+        };
+        match outcome {
             Ok(CommandOutcome::Configured(outcome)) => ConfigReply::Written(outcome),
             // The cluster is not bootstrapped yet.
             Ok(_) => ConfigReply::NotLeader(None),

@@ -87,6 +87,9 @@ pub enum Command {
     /// continues the other one. The outcome is [`CommandOutcome::ConfigurationInherited`]. With [`CommandOutcome::AlreadyBootstrapped`] or
     /// [`CommandOutcome::Invalid`] nothing changed.
     InheritConfiguration(configuration::Inherited),
+    /// Like one [`Self::Configure`] for each write, in this order. Answered by [`CommandOutcome::ConfiguredAll`]. Needs a
+    /// cluster of 0.2.0.
+    ConfigureAll(Vec<configuration::Write>),
 }
 
 /// One change of a partition's in-sync replicas, requested by the primary of its epoch.
@@ -135,6 +138,8 @@ pub enum CommandOutcome {
     Configured(Result<Written, configuration::Refused>),
     /// The piece was added.
     ConfigurationInherited,
+    /// The outcome of each write.
+    ConfiguredAll(Vec<Result<Written, configuration::Refused>>),
 }
 
 /// Why a command is invalid.
@@ -195,11 +200,15 @@ impl ControlState {
             Command::AcceptLoss { based_on, outline, partition, survivors } => {
                 self.apply_publish(*based_on, outline, Some((*partition, survivors)))
             }
-            Command::Configure(_) if self.bootstrap.is_none() => {
+            Command::Configure(_) | Command::ConfigureAll(_) if self.bootstrap.is_none() => {
                 CommandOutcome::Invalid(Invalid::NotBootstrapped)
             }
             Command::Configure(write) => {
                 CommandOutcome::Configured(Arc::make_mut(&mut self.configuration).write(write))
+            }
+            Command::ConfigureAll(writes) => {
+                let configuration = Arc::make_mut(&mut self.configuration);
+                CommandOutcome::ConfiguredAll(writes.iter().map(|write| configuration.write(write)).collect())
             }
             Command::InheritConfiguration(piece) => self.apply_inherit(piece),
         }

@@ -382,7 +382,7 @@ proptest! {
                 CommandOutcome::AlreadyBootstrapped { .. } | CommandOutcome::Conflict { .. } | CommandOutcome::Invalid(_) => {
                     prop_assert_eq!(&before, &state);
                 }
-                CommandOutcome::NoCommand | CommandOutcome::Configured(_) => {
+                CommandOutcome::NoCommand | CommandOutcome::Configured(_) | CommandOutcome::ConfiguredAll(_) => {
                     prop_assert!(false, "every command is answered, and none of these configures");
                 }
             }

@@ -115,6 +115,7 @@ impl Proposals {
                 | CommandOutcome::AlreadyBootstrapped { .. }
                 | CommandOutcome::InSyncUpdated(_)
                 | CommandOutcome::Configured(_)
+                | CommandOutcome::ConfiguredAll(_)
                 | CommandOutcome::ConfigurationInherited,
             )
             | None => {
