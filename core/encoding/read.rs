@@ -432,6 +432,10 @@ impl<'de> Reader<'de> {
                 elements.finish(allow_surplus)?;
                 Ok(value)
             }
+            Head::ByteSeq(bytes) | Head::Bytes(bytes) if byte_run::collects_bytes::<V>() => {
+                let mut value = visitor.visit_seq(ByteRun::new(self, &[]))?;
+                byte_run::fill(&mut value, bytes).map(|()| value)
+            }
             Head::ByteSeq(bytes) | Head::Bytes(bytes) => {
                 let mut elements = ByteRun::new(self, bytes);
                 let value = visitor.visit_seq(&mut elements)?;

@@ -6,6 +6,10 @@ use serde::de::{DeserializeSeed, SeqAccess};
 use super::{Head, Reader, too_many_elements};
 use crate::encoding::{Error, is_byte, tag};
 
+/// A test fails if serde renames it.
+const BYTES_VISITOR: &str =
+    "serde_core::de::impls::<impl serde_core::de::Deserialize<'_> for alloc::vec::Vec<_>>::deserialize::VecVisitor<u8>";
+
 /// Each byte with its tag.
 static TAGGED: [[u8; 2]; 256] = {
     let mut tagged = [[tag::U8; 2]; 256];
@@ -31,6 +35,25 @@ impl<'de> Reader<'de> {
             return Head::ByteSeq(run);
         }
         head
+    }
+}
+
+/// True for serde's own visitor of a `Vec<u8>`, which only pushes each element. A user's visitor may do anything, so it gets
+/// its elements one by one. As with [`is_byte`], the name only selects the faster of two ways to the same result.
+#[inline]
+pub(super) fn collects_bytes<V>() -> bool {
+    std::any::type_name::<V>() == BYTES_VISITOR
+}
+
+/// Copies the bytes into the empty vector that such a visitor has returned.
+#[inline]
+pub(super) fn fill<T>(value: &mut T, bytes: &[u8]) -> Result<(), Error> {
+    match castaway::cast!(value, &mut Vec<u8>) {
+        Ok(vector) => {
+            *vector = bytes.to_vec();
+            Ok(())
+        }
+        Err(_) => Err(Error::new("serde's visitor of bytes has returned another type")),
     }
 }
 
