@@ -322,8 +322,7 @@ impl CollectionSize {
 /// The times at which an entity's first reminder is due, and at which its reminders were scheduled.
 /// `ReminderOrder` indexes the result, so both must keep this order.
 pub(super) fn times_of(record: &EntityRecord) -> [Option<UnixMillis>; 2] {
-    let reminders = record.reminders();
-    [reminders.first().map(|first| first.due), reminders.scheduled_at()]
+    record.reminder_times()
 }
 
 fn change(lens: &mut BTreeMap<String, u64>, kind: &str, added: u64, removed: u64) {

@@ -17,17 +17,17 @@ pub(super) struct ReminderIndex {
 
 impl ReminderIndex {
     pub(super) fn insert(&mut self, record: &EntityRecord) {
-        let reminders = record.reminders();
-        self.due.extend(reminders.first().map(|first| (first.due, record.clone())));
-        self.scheduled.extend(reminders.scheduled_at().map(|at| (at, record.clone())));
+        let [due, scheduled_at] = record.reminder_times();
+        self.due.extend(due.map(|at| (at, record.clone())));
+        self.scheduled.extend(scheduled_at.map(|at| (at, record.clone())));
     }
 
     pub(super) fn remove(&mut self, record: &EntityRecord) {
-        let reminders = record.reminders();
-        if let Some(first) = reminders.first() {
-            self.due.remove(&(first.due, record.clone()));
+        let [due, scheduled_at] = record.reminder_times();
+        if let Some(at) = due {
+            self.due.remove(&(at, record.clone()));
         }
-        if let Some(at) = reminders.scheduled_at() {
+        if let Some(at) = scheduled_at {
             self.scheduled.remove(&(at, record.clone()));
         }
     }

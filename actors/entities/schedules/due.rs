@@ -193,7 +193,7 @@ impl Schedule {
             .scheduled_after(now)
             .chain(self.stored_reminders.late(&reader))
             .filter(|record| !active.is_busy(record.id()));
-        let late = late.filter(|record| record.reminders().scheduled_at() > Some(now));
+        let late = late.filter(|record| record.reminder_times()[1] > Some(now));
         let late: Vec<EntityRecord> = late.take(DUE_AT_ONCE).cloned().collect();
         (!late.is_empty()).then_some(LateReminders { records: late, since, now })
     }

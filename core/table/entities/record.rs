@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use super::reminders::Reminders;
 use crate::table::{CollectionId, join};
+use crate::time::UnixMillis;
 
 /// Maximum length of an entity's key, in bytes.
 pub const KEY_LEN_MAX: usize = 1024;
@@ -105,7 +106,9 @@ impl EntityRecord {
         if record.has_collections() {
             bytes.get(record.state_end()..)?.get(..COLLECTIONS_HEADER_LEN)?;
         }
-        Reminders::decode(bytes.get(record.reminders_start()..)?)?;
+        if !Reminders::are_valid(bytes.get(record.reminders_start()..)?) {
+            return None;
+        }
         // `owns` searches the collections by bisection, so they must be sorted.
         if record.has_collections() && (record.is_deletion() || !record.collection_ids().is_sorted()) {
             return None;
@@ -149,6 +152,12 @@ impl EntityRecord {
     /// The reminders.
     pub fn reminders(&self) -> Reminders {
         Reminders::decode(&self.0[self.reminders_start()..]).unwrap_or_default()
+    }
+
+    /// The time at which the first reminder is due, and [`Reminders::scheduled_at`]. Every replica needs them for each
+    /// write, so this decodes no names.
+    pub fn reminder_times(&self) -> [Option<UnixMillis>; 2] {
+        Reminders::times(&self.0[self.reminders_start()..])
     }
 
     /// True if the entity owns a collection.

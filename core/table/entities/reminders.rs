@@ -13,7 +13,6 @@ mod short_form;
 
 use std::time::Duration;
 
-use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
 pub use self::plan::{Calendar, Cron, ReminderRule};
@@ -24,6 +23,8 @@ use crate::time::UnixMillis;
 
 /// Maximum number of reminders that one entity can have.
 pub const REMINDERS_MAX: usize = 256;
+/// Length of an entry without its name.
+const HEAD_LEN: usize = 18;
 
 /// One reminder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,8 +64,13 @@ impl Reminder {
 
     /// A time that the wall clock had reached when it scheduled this reminder, if that is known.
     fn scheduled_at(&self) -> Option<UnixMillis> {
-        match &self.plan {
-            Some(plan) => Some(UnixMillis(plan.changed_at.0.saturating_sub(SKEW_MAX_MS))),
+        self.scheduled_with(self.plan.as_ref().map(|plan| plan.changed_at))
+    }
+
+    /// The same, given the time at which its plan was changed, if it has a plan.
+    fn scheduled_with(&self, changed_at: Option<UnixMillis>) -> Option<UnixMillis> {
+        match changed_at {
+            Some(at) => Some(UnixMillis(at.0.saturating_sub(SKEW_MAX_MS))),
             None => self.earliest_setting(),
         }
     }
@@ -320,37 +326,79 @@ impl Reminders {
             into.extend([*failures, name.len() as u8]);
             into.extend_from_slice(name.as_bytes());
 
-            if let Some(plan) = plan.as_deref().map(Plan::encode) {
-                into.extend(0_u64.to_le_bytes());
-                into.extend((plan.len() as u64).to_le_bytes());
-                into.extend([0, 0]);
-                into.extend(plan);
+            if let Some(plan) = plan {
+                let head_at = into.len();
+                into.extend([0; HEAD_LEN]);
+                plan.encode(into);
+                let len = (into.len() - head_at - HEAD_LEN) as u64;
+                into[head_at + 8..head_at + 16].copy_from_slice(&len.to_le_bytes());
             }
         }
     }
 
-    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut reminders: Vec<Reminder> = Vec::new();
-        while !bytes.is_empty() {
-            let due = UnixMillis(bytes.try_get_u64_le().ok()?);
-            let period_ms = bytes.try_get_u64_le().ok()?;
-            let failures = bytes.try_get_u8().ok()?;
-            let len = bytes.try_get_u8().ok()?;
-            if len == 0 {
-                let plan = Plan::decode(bytes.split_off(..usize::try_from(period_ms).ok()?)?)?;
-                reminders.last_mut()?.plan = Some(Box::new(plan));
-                continue;
-            }
-
-            // A record with more reminders is unreadable, so raising the limit changes the format.
-            if reminders.len() == REMINDERS_MAX {
-                return None;
-            }
-            let name = std::str::from_utf8(bytes.split_off(..usize::from(len))?).ok()?.to_owned();
-            reminders.push(Reminder { name, due, period_ms, failures, plan: None });
-        }
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reminders = Vec::new();
+        read_each(bytes, |Encoded { short, name, plan }| {
+            let name = std::str::from_utf8(name).ok()?.to_owned();
+            let plan = if let Some(plan) = plan { Some(Box::new(Plan::decode(plan)?)) } else { None };
+            reminders.push(Reminder { name, plan, ..short });
+            Some(())
+        })?;
         Some(Self(reminders))
     }
+
+    /// Returns whether [`Self::decode`] can read these bytes.
+    pub(super) fn are_valid(bytes: &[u8]) -> bool {
+        let check = |Encoded { name, plan, .. }| {
+            let is_text = name.is_ascii() || std::str::from_utf8(name).is_ok();
+            (is_text && plan.is_none_or(|plan| Plan::decode(plan).is_some())).then_some(())
+        };
+        read_each(bytes, check).is_some()
+    }
+
+    /// Returns when the first of these encoded reminders is due, and their [`Self::scheduled_at`].
+    pub(super) fn times(bytes: &[u8]) -> [Option<UnixMillis>; 2] {
+        let [mut first, mut scheduled_at] = [None; 2];
+        read_each(bytes, |Encoded { short, plan, .. }| {
+            first.get_or_insert(short.due);
+            scheduled_at = scheduled_at.max(short.scheduled_with(plan.and_then(Plan::changed_at_in)));
+            Some(())
+        });
+        [first, scheduled_at]
+    }
+}
+
+/// A reminder whose name and plan are still encoded, so that reading it allocates nothing.
+struct Encoded<'a> {
+    /// The reminder without these two.
+    short: Reminder,
+    name: &'a [u8],
+    plan: Option<&'a [u8]>,
+}
+
+/// Passes each reminder to `visit`. `None`: the bytes are invalid, or `visit` has failed.
+fn read_each<'a>(mut bytes: &'a [u8], mut visit: impl FnMut(Encoded<'a>) -> Option<()>) -> Option<()> {
+    // A record with more reminders is unreadable, so raising the limit changes the format.
+    for _ in 0..REMINDERS_MAX {
+        let Some((short, name_len)) = split_head(bytes) else { break };
+        let name = bytes.split_off(..HEAD_LEN + name_len).filter(|_| name_len > 0)?;
+
+        let mut plan = None;
+        if let Some((head, 0)) = split_head(bytes) {
+            bytes = &bytes[HEAD_LEN..];
+            plan = Some(bytes.split_off(..usize::try_from(head.period_ms).ok()?)?);
+        }
+        visit(Encoded { short, name: &name[HEAD_LEN..], plan })?;
+    }
+    bytes.is_empty().then_some(())
+}
+
+/// Reads the numbers of an entry, and the length of its name.
+#[inline]
+fn split_head(bytes: &[u8]) -> Option<(Reminder, usize)> {
+    let &[ref times @ .., failures, name_len] = bytes.first_chunk::<HEAD_LEN>()?;
+    let [due, period_ms] = [0, 1].map(|nth| u64::from_le_bytes(times.as_chunks().0[nth]));
+    Some((Reminder { name: String::new(), due: UnixMillis(due), period_ms, failures, plan: None }, name_len.into()))
 }
 
 /// Rounds up to whole milliseconds.

@@ -136,13 +136,16 @@ impl Plan {
         (progress != self.progress).then_some(progress)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut into = Vec::with_capacity(64);
+    pub(super) fn encode(&self, into: &mut Vec<u8>) {
         into.put_u64_le(self.changed_at.0);
         into.put_u64_le(self.lateness_max_ms);
-        self.progress.encode(&mut into);
+        self.progress.encode(into);
         into.put_slice(self.cron.as_deref().unwrap_or_default().as_bytes());
-        into
+    }
+
+    /// Reads only [`Self::changed_at`] of an encoded plan.
+    pub(super) fn changed_at_in(mut bytes: &[u8]) -> Option<UnixMillis> {
+        bytes.try_get_u64_le().ok().map(UnixMillis)
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
