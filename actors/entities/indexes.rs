@@ -6,7 +6,8 @@
 //!    into the handler's log entry.
 //! 2. A lookup reaches `maintenance`, which admits it only if the index is complete and its rows match this program's index
 //!    function.
-//! 3. `index` reads the rows from the partition's table.
+//! 3. `per_node/index_rows` reads the rows from the partition's table. Most lookups skip step 2, because `maintenance` has
+//!    published the index in `per_node/open_indexes`.
 //!
 //! A new primary may run another program than the one that wrote the rows:
 //!

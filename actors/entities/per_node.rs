@@ -7,12 +7,15 @@
 //! | `message_budget` | the memory that those messages use, by sender and name |
 //! | `in_place` | the attempts of effects that outlive a move |
 //! | `indexes` | the turns of builds and checks, and the indexes that the node distrusts |
+//! | `open_indexes`, `index_rows` | the indexes that a lookup reads without their workers, and how their rows are read |
 
 pub(crate) mod backlogs;
 pub(crate) mod decoded_states;
 pub(crate) mod in_place;
+pub(crate) mod index_rows;
 pub(crate) mod indexes;
 pub(crate) mod message_budget;
+pub(crate) mod open_indexes;
 
 use self::decoded_states::DecodedStates;
 use self::indexes::SharedIndexes;

@@ -1,23 +1,17 @@
-//! One index in a partition's table: its progress, and its lookups.
+//! One index in a partition's table: its progress, and the meaning of its rows.
 
 use std::collections::BTreeSet;
-use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tumen_core::entities::indexes::requests::{Find, Findings, PAGE_LEN_MAX, Wanted};
 use tumen_core::entities::indexes::{IndexInfo, IndexProgress, STAMP, Stamp};
 use tumen_core::entities::messages::MARKS;
-use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
 use crate::entities::kind::{EntityKind, EntityKinds};
 use crate::entities::per_node::PerNode;
-use crate::entities::replies::encode_reply;
+use crate::entities::per_node::index_rows::ReadyIndex;
 use crate::table::Table;
 
-/// Number of rows that one request counts. Calls get their turn before the next one.
-const COUNTED_AT_ONCE: usize = 8192;
 /// An index of this program. Cheap to clone.
 #[derive(Clone)]
 pub struct Index {
@@ -87,35 +81,10 @@ impl Index {
         matches!(self.progress(table), Some(IndexProgress::Ready { .. }))
     }
 
-    /// Runs a lookup that was admitted when the index had the progress `ready`. May wait for the disk.
-    pub(crate) fn find(&self, table: &Table, find: &Find, ready: &IndexProgress) -> Reply {
-        let bounds = (Included(&find.range.start[..]), Excluded(&find.range.end[..]));
-        let mut findings = Findings::default();
-        match find.wanted {
-            Wanted::Status => {}
-            Wanted::Rows { limit, is_descending } => {
-                // The row behind a page shows that another page follows.
-                let limit = (limit as usize).min(PAGE_LEN_MAX + 1);
-                for row in table.first_items(self.collection(), bounds, is_descending, limit)? {
-                    findings.rows.push(Bytes::copy_from_slice(row.key()));
-                }
-            }
-            Wanted::Count => {
-                for row in table.items(self.collection(), bounds, false).take(COUNTED_AT_ONCE) {
-                    let row = row?;
-                    findings.count += 1;
-                    if findings.count == COUNTED_AT_ONCE as u64 {
-                        findings.rows.push(Bytes::copy_from_slice(row.key()));
-                    }
-                }
-            }
-        }
-
-        // A rebuild may have deleted the rows while a reader thread scanned them.
-        if stamp_of(table).is_none() || self.progress(table).as_ref() != Some(ready) {
-            return Err(CallError::NotReady);
-        }
-        encode_reply(&findings)
+    /// Returns the index for lookups, if it is complete in this table.
+    pub(crate) fn ready_in(&self, table: &Table) -> Option<ReadyIndex> {
+        let progress = self.progress(table).filter(|it| matches!(it, IndexProgress::Ready { .. }))?;
+        Some(ReadyIndex::new(self.collection(), &progress))
     }
 }
 

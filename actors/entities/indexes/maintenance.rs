@@ -11,6 +11,7 @@
 mod maintained;
 mod opening;
 
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -32,9 +33,11 @@ use crate::calls::delivery::{Delivery, PendingReply};
 use crate::entities::kind::EntityKind;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::Reads;
+use crate::entities::per_node::index_rows::ReadyIndex;
 use crate::entities::per_node::indexes::Distrusted;
+use crate::entities::per_node::open_indexes::OpenPartition;
 use crate::entities::replies::{encode_reply, malformed};
-use crate::table::from_caches;
+use crate::table::{Table, from_caches};
 use crate::{codec, maintenance_timer, watch};
 use tumen_core::entities::EntityRecord;
 
@@ -59,6 +62,8 @@ pub(crate) struct Indexes {
     may_have_lost_rows: bool,
     /// True until this primary has deleted the indexes that the previous primary changed without sampling them.
     was_unsampled: bool,
+    /// The indexes that lookups may read without this worker, for as long as it keeps this.
+    published: Option<Arc<OpenPartition>>,
 }
 
 enum Step {
@@ -90,6 +95,7 @@ impl Indexes {
             next: None,
             jobs: FuturesUnordered::new(),
             needs_plan: false,
+            published: None,
             may_have_lost_rows: false,
             was_unsampled: opening::has_unsampled_changes(partition)
                 && opening::own_stamp(partition).is_none(),
@@ -179,14 +185,13 @@ impl Indexes {
             }
         };
 
-        let index = &self.all[place].index;
-        if find.wanted != Wanted::Count
-            && let Some(reply) = from_caches(|| index.find(partition.records.table(), &find, &ready))
-        {
+        let index = ReadyIndex::new(self.all[place].index.collection(), &ready);
+        let is_short = find.wanted != Wanted::Count;
+        let read = move |table: &Table| encode_reply(&index.find(table, &find)?);
+        if is_short && let Some(reply) = from_caches(|| read(partition.records.table())) {
             return Some(PendingReply { delivery, reply });
         }
-        let index = index.clone();
-        reads.answer_later(delivery, move |table| index.find(table, &find, &ready));
+        reads.answer_later(delivery, read);
         None
     }
 
@@ -293,6 +298,8 @@ impl Indexes {
 
     /// Begins the samples, and chooses the next round: builds come first, then retries, then checks.
     fn plan(&mut self, partition: &Partition) {
+        // This is read first, so that a difference that `open` misses makes the publication outdated.
+        let differences = partition.records.kinds().per_node.indexes.differences();
         self.not_open = self.open(partition).err();
         let is_open = self.not_open.is_none();
         for (place, maintained) in self.all.iter_mut().enumerate() {
@@ -303,6 +310,7 @@ impl Indexes {
             }
             maintained.count(!is_open || !maintained.may_respond(partition));
         }
+        self.published = (is_open && self.exist()).then(|| self.publish(partition, differences));
 
         let may_run = |it: &Maintained| is_open && it.sample == Sample::Passed && !it.is_paused;
         let build = self.all.iter().position(|it| may_run(it) && it.is_unready);
@@ -313,6 +321,23 @@ impl Indexes {
             }
             _ => build.or(check).map(|place| self.all[place].prepare_round(partition, place)),
         };
+    }
+
+    fn publish(&self, partition: &Partition, differences: usize) -> Arc<OpenPartition> {
+        let table = partition.records.table();
+        let sampled = self.all.iter().filter(|it| it.sample == Sample::Passed);
+        let ready = sampled
+            .filter_map(|it| Some((address_of(it.index.info().fingerprint), it.index.ready_in(table)?)));
+        let open = Arc::new(OpenPartition {
+            slot: Arc::clone(&partition.slot),
+            log: Arc::clone(&partition.log),
+            table: table.clone(),
+            lease_guard: partition.lease_guard.clone(),
+            differences,
+            indexes: ready.collect(),
+        });
+        partition.records.kinds().per_node.indexes.open.publish(&open);
+        open
     }
 
     fn open(&mut self, partition: &Partition) -> Result<(), CallError> {

@@ -1,9 +1,14 @@
 //! What the indexes of a node's partitions share.
 
-use crate::watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
 use tokio::sync::{Mutex, Semaphore};
+use tumen_core::entities::indexes::requests::{Find, Findings};
+use tumen_core::ids::PartitionId;
+
+use super::open_indexes::OpenIndexes;
+use crate::watch;
 
 /// Number of samples that the new primaries of a node take concurrently.
 const SAMPLED_TOGETHER: usize = 8;
@@ -17,6 +22,7 @@ pub struct SharedIndexes {
     pub(crate) checks: Arc<Mutex<()>>,
     pub(crate) samples: Semaphore,
     pub(crate) distrusted: watch::Sender<Distrusted>,
+    pub(crate) open: OpenIndexes,
 }
 
 /// For each index, the [meanings](Stamp::meanings) of the rows in which a node has found a difference.
@@ -29,6 +35,20 @@ impl Default for SharedIndexes {
             checks: Arc::default(),
             samples: Semaphore::new(SAMPLED_TOGETHER),
             distrusted: watch::Sender::default(),
+            open: OpenIndexes::default(),
         }
+    }
+}
+
+impl SharedIndexes {
+    /// Reads an index in those of these partitions that this node serves, and that have all rows committed and in memory.
+    /// The others get `None`, and need a call.
+    pub fn find(&self, partitions: &[PartitionId], find: &Find) -> Vec<Option<Findings>> {
+        self.open.find(partitions, find, self.differences())
+    }
+
+    /// Number of differences that the node has found in all indexes.
+    pub(crate) fn differences(&self) -> usize {
+        self.distrusted.borrow().values().map(BTreeSet::len).sum()
     }
 }

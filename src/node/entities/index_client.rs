@@ -45,6 +45,7 @@ pub(crate) struct IndexClient {
     cluster: ClusterClient,
     partitions: PartitionClient,
     agreements: Arc<Agreements>,
+    kinds: EntityKinds,
 }
 
 /// A request for several partitions.
@@ -58,7 +59,7 @@ struct Inquiry {
 impl IndexClient {
     pub(crate) fn new(cluster: ClusterClient, partitions: PartitionClient, kinds: &EntityKinds) -> Self {
         let agreements = Arc::new(Agreements::new(partitions.clone(), cluster.own_name().clone(), kinds));
-        Self { cluster, partitions, agreements }
+        Self { cluster, partitions, agreements, kinds: kinds.clone() }
     }
 
     pub(crate) fn call_deadline(&self) -> Duration {
@@ -188,13 +189,16 @@ impl IndexClient {
         find: &Find,
         deadline: Instant,
     ) -> Result<Vec<Findings>> {
-        let mut responses = Vec::new();
-        for chunk in partitions.chunks(CONCURRENCY) {
-            let asked: Vec<_> =
-                chunk.iter().map(|partition| self.ask_one(*partition, find, deadline)).collect();
-            responses.extend(try_join_all(asked).await?);
+        let mut responses = self.kinds.per_node.indexes.find(partitions, find);
+        let mut missing: Vec<_> =
+            partitions.iter().zip(&mut responses).filter(|(_, it)| it.is_none()).collect();
+        for chunk in missing.chunks_mut(CONCURRENCY) {
+            let asked: Vec<_> = chunk.iter().map(|(id, _)| self.ask_one(**id, find, deadline)).collect();
+            for ((_, response), findings) in chunk.iter_mut().zip(try_join_all(asked).await?) {
+                **response = Some(findings);
+            }
         }
-        Ok(responses)
+        Ok(responses.into_iter().map(Option::unwrap_or_default).collect())
     }
 
     async fn ask_one(&self, partition: PartitionId, find: &Find, deadline: Instant) -> Result<Findings> {
