@@ -126,7 +126,11 @@ pub(crate) fn with_id(
     number: Number,
     sent_message: Bytes,
 ) -> Bytes {
-    // If the id is unreadable, the message is still exported.
+    if DurableMessage::id_in(&sent_message).is_some() {
+        return sent_message;
+    }
+
+    // 0.1.14 has stored the id separately. If it is unreadable, the message is still exported.
     match table.item(location.id_collection(), &location.id_key(number)) {
         Ok(Some(id)) => DurableMessage::with_id(sent_message, id.value()),
         Ok(None) | Err(_) => sent_message,

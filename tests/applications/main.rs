@@ -75,6 +75,7 @@ mod sending;
 mod shard_views;
 mod shards;
 mod singletons;
+mod slow_disks;
 mod stop_order;
 mod streams;
 mod subscribing;

@@ -7,7 +7,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;
 use tumen_core::entities::messages::requests::stamp;
-use tumen_core::entities::messages::{DurableMessage, IDS_IN_FILES, MARKS, MessageLocation, Moves};
+use tumen_core::entities::messages::{IDS_IN_FILES, MARKS, MessageLocation, Moves};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::keys::owners_of_entity;
@@ -332,13 +332,7 @@ fn restoring(
 /// Writes the messages of a part under their numbers.
 fn write_messages(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), CallError> {
     for (location, number, message) in ExportPart::messages_in(change) {
-        if let Some(id) = DurableMessage::id_in(&message) {
-            changes.write_items(
-                ItemChanges::of(location.id_collection(), [Row::put(&location.id_key(number), &[id])]).into(),
-                id.len(),
-            )?;
-        }
-        let row = Row::put(&location.key(number), &[&DurableMessage::without_id(message)]);
+        let row = Row::put(&location.key(number), &[&message]);
         changes.write_items(ItemChanges::of(location.collection(), [row]).into(), change.len())?;
     }
     Ok(())

@@ -62,6 +62,8 @@ pub(crate) struct MessageStore {
     lag: u64,
     /// True if the program has effects, whose ids are derived from the ids of messages.
     derives_ids: bool,
+    /// True if the outbox or the inbox had messages of 0.1.14, with their [`id_rows`], when they were loaded.
+    has_id_rows: bool,
     /// False until the partition first uses sent messages or events. Until then, the host skips all work for them.
     is_active: bool,
     /// True if the node's metrics are out of date.
@@ -88,6 +90,7 @@ impl MessageStore {
             quorum: QuorumWaits::default(),
             lag: 0,
             derives_ids: kinds.all.iter().any(|kind| kind.effects.len() > kind.projections.len()),
+            has_id_rows: false,
             is_active: false,
             has_changed: false,
             is_stale: false,
@@ -169,6 +172,7 @@ impl MessageStore {
 
     fn load(&mut self, table: &Table) {
         let mut outbox = Outbox::default();
+        self.has_id_rows = id_rows(table).next().is_some();
         for (location, number, message) in sent_messages(table, MessageLocation::OUTBOX, Unbounded).flatten()
         {
             if let MessageLocation::Outbox(target) = location {
@@ -331,7 +335,7 @@ impl MessageStore {
         let MessageEntry { answer: response, mut changes, moves, receiver, keys } = entry;
         // Messages are numbered by their entry's position, which is known only under the lock (O3).
         let first = Number::first_at(log.next_position());
-        for change in moves.changes(first) {
+        for change in moves.changes(first, self.has_id_rows) {
             changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
         }
         // Log first and update memory afterwards, so that a rejected entry changes nothing here.
@@ -432,7 +436,7 @@ impl Drop for MessageStore {
     }
 }
 
-/// The rows that store the ids of the messages in the outbox and the inbox.
+/// The rows in which 0.1.14 has stored the ids of the messages in the outbox and the inbox.
 pub(crate) fn id_rows(table: &Table) -> impl Iterator<Item = Row> + use<> {
     let rows = table.items(MARKS, (Included(ID_PREFIX), Unbounded), false).flatten();
     rows.take_while(|row| row.key().starts_with(ID_PREFIX))

@@ -120,7 +120,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
         let store = parts.raft.store();
         let voters = parts.raft.consensus().metrics().borrow().voters.clone();
         // The directory could be a copy, whose original still runs. Other voters or an arbiter would then have let that
-        // boot serve, so only a sole voter relies on its lock (L15).
+        // boot serve, so only a sole voter relies on its lock (L24).
         let is_sole_voter = voters.len() == 1 && voters.contains_key(&store.store_id());
         store.previous_boot().filter(|_| is_sole_voter && parts.arbitration.is_none())
     }

@@ -7,8 +7,7 @@ use super::{Head, Reader, too_many_elements};
 use crate::encoding::{Error, is_byte, tag};
 
 /// A test fails if serde renames it.
-const BYTES_VISITOR: &str =
-    "serde_core::de::impls::<impl serde_core::de::Deserialize<'_> for alloc::vec::Vec<_>>::deserialize::VecVisitor<u8>";
+const BYTES_VISITOR: &str = "serde_core::de::impls::<impl serde_core::de::Deserialize<'_> for alloc::vec::Vec<_>>::deserialize::VecVisitor<u8>";
 
 /// Each byte with its tag.
 static TAGGED: [[u8; 2]; 256] = {
@@ -107,5 +106,33 @@ impl<'de> SeqAccess<'de> for ByteRun<'_, 'de> {
     #[inline]
     fn size_hint(&self) -> Option<usize> {
         Some(self.left.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::{Deserialize, Deserializer, Visitor};
+
+    use super::*;
+
+    /// Fails with the name of the visitor that it gets.
+    struct Probe;
+
+    impl<'de> Deserializer<'de> for Probe {
+        type Error = Error;
+
+        fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+            Err(Error::new(std::any::type_name::<V>()))
+        }
+
+        serde::forward_to_deserialize_any! {
+            bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct newtype_struct
+            seq tuple tuple_struct map struct enum identifier ignored_any
+        }
+    }
+
+    #[test]
+    fn serde_reads_bytes_with_the_known_visitor() {
+        assert_eq!(Vec::<u8>::deserialize(Probe).unwrap_err().to_string(), BYTES_VISITOR);
     }
 }

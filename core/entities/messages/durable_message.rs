@@ -6,9 +6,8 @@
 //!
 //! Numbers are little-endian. Each text follows its length (u16).
 //!
-//! A message with an [id](DurableMessage::id) has format 2, and the id (u128) follows its body. That form exists in memory, in
-//! backups, and between nodes that all know it. A table has format 1, and the id in a [row of its
-//! own](super::MessageLocation::id_key), so a version that knows no ids still delivers the message.
+//! A message with an [id](DurableMessage::id) has format 2, and the id (u128) follows its body. 0.1.14 reads that
+//! form too, but stores format 1, and the id in a [row of its own](super::MessageLocation::id_key).
 
 use bytes::{Buf, Bytes};
 

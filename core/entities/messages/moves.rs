@@ -5,7 +5,7 @@
 //! | outbox | number, target partition | message |
 //! | inbox, dead | number | message |
 //! | delayed | due time, number | message |
-//! | marks, or ids of delayed messages and dead letters | `id:`, the message's key | [`DurableMessage::id`] |
+//! | marks, or ids of delayed messages and dead letters | `id:`, the message's key | [`DurableMessage::id`], if 0.1.14 has written the message |
 //! | marks | source partition | number, and its [`Tally`] if the messages were counted |
 //! | marks | `>`, target partition | [`Marks::confirmed`] |
 //! | marks | `restore` | [`Marks::restored`] |
@@ -256,7 +256,10 @@ impl Moves {
     }
 
     /// Returns the changes of the entry whose messages are numbered from `first` on. There are at most seven.
-    pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
+    ///
+    /// 0.1.14 has stored each id in a row of its own, which is deleted with its message. `has_id_rows` says whether the
+    /// outbox or the inbox may have such messages.
+    pub fn changes(&self, first: Number, has_id_rows: bool) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;
             for (location, number) in
@@ -267,7 +270,7 @@ impl Moves {
             for (nth, (location, message)) in self.added.iter().enumerate() {
                 if location.collection() == collection {
                     let change = change.get_or_insert_with(|| ItemChanges::new(collection));
-                    change.put(&location.key(first.plus(nth)), &DurableMessage::without_id(message.clone()));
+                    change.put(&location.key(first.plus(nth)), message);
                 }
             }
             for (location, number, message) in
@@ -279,9 +282,9 @@ impl Moves {
             }
             change
         };
-        let ids = [MARKS, IDS_IN_FILES]
+        let ids = [has_id_rows.then_some(MARKS), Some(IDS_IN_FILES)]
             .into_iter()
-            .filter_map(move |collection| self.change_of_ids(collection, first));
+            .filter_map(move |collection| self.deletion_of_ids(collection?));
         MessageLocation::COLLECTIONS
             .into_iter()
             .filter_map(change)
@@ -290,21 +293,12 @@ impl Moves {
             .map(Payload::from)
     }
 
-    fn change_of_ids(&self, collection: CollectionId, first: Number) -> Option<ItemChanges> {
+    fn deletion_of_ids(&self, collection: CollectionId) -> Option<ItemChanges> {
         let mut change = None;
         for (location, number) in
             self.removed.iter().filter(|(location, _)| location.id_collection() == collection)
         {
             change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.id_key(*number));
-        }
-        for (nth, (location, message)) in self.added.iter().enumerate() {
-            if let Some(id) = DurableMessage::id_in(message)
-                && location.id_collection() == collection
-            {
-                change
-                    .get_or_insert_with(|| ItemChanges::new(collection))
-                    .put(&location.id_key(first.plus(nth)), id);
-            }
         }
         change
     }

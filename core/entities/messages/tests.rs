@@ -58,7 +58,7 @@ fn moves_and_marks_read_back() {
     let moves = Moves { added, marks: marks.clone(), ..Moves::default() };
     let mut found = Vec::new();
     let mut mark_rows = Vec::new();
-    for change in moves.changes(Number(100)) {
+    for change in moves.changes(Number(100), true) {
         let read = decode_items(&change.bytes(), |id, row| match MessageLocation::of_key(id, row.key()) {
             Some(place) => found.push(place),
             None => mark_rows.push(row),

@@ -107,7 +107,7 @@ impl Log {
     }
 
     fn append(&mut self, change: Option<u8>, moves: &Moves) {
-        self.entries.push((change, moves.changes(self.next_number()).collect()));
+        self.entries.push((change, moves.changes(self.next_number(), false).collect()));
     }
 
     fn changes(&self) -> Vec<u8> {
