@@ -467,7 +467,7 @@ impl Replication {
             replica.query(read_at, message, body, self.parts.local.lease_guard.restore_pause());
 
         // A killed process must not forget what a reader has seen.
-        if !self.parts.storage.write_journal([&replica]) {
+        if !self.parts.storage.write_journal(std::slice::from_ref(&replica)) {
             return (Err(CallError::NotReady), position, None);
         }
 

@@ -8,6 +8,7 @@
 //! A change is on disk once its [segment](segments) is fsynced. [`replay`] reads the segments.
 
 pub mod end_mark;
+mod fsyncs;
 pub mod records;
 pub mod replay;
 pub mod segments;
@@ -18,10 +19,10 @@ mod versions;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use bytes::BytesMut;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use rustix::io::Errno;
 use tumen_base::task;
 use tumen_core::ids::PartitionId;
@@ -29,6 +30,7 @@ use tumen_core::partitions::replication::WriteNumber;
 use tumen_core::storage::Writes;
 
 use self::end_mark::EndMark;
+use self::fsyncs::Fsyncs;
 use self::records::{RECORD_HEADER_LEN, RecordBuffer};
 use self::segments::Segments;
 use crate::store::write_counters::WriteCounters;
@@ -54,9 +56,10 @@ pub struct Journal<R> {
     /// Boot id of the machine. Empty if it is unknown; a killed process then counts as a power cut.
     pub machine_boot: String,
     pub(crate) writer: Mutex<JournalWriter>,
-    /// Held during an fsync. It is taken before `writer`. A second caller must not return while the first one still
-    /// syncs the previous segment.
-    sync_lock: Mutex<()>,
+    /// Notified, with the lock of `writer`, when an fsync has ended.
+    fsync_ended: Condvar,
+    /// Number of slow fsyncs in a row.
+    slow_count: AtomicU32,
     /// Number of the last record in a segment that the disk has.
     synced: AtomicU64,
     activity: WriteCounters,
@@ -74,6 +77,7 @@ pub(crate) struct JournalWriter {
     pub(crate) count: u64,
     buffer: RecordBuffer,
     segments: Segments,
+    fsyncs: Fsyncs,
     end_mark: EndMark,
 }
 
@@ -131,10 +135,15 @@ impl<R: Journaled> Journal<R> {
 }
 
 impl JournalWriter {
-    pub(crate) fn write(&mut self) -> io::Result<()> {
+    fn check_intact(&self) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::other("an earlier write of the replica journal failed"));
         }
+        Ok(())
+    }
+
+    pub(crate) fn write(&mut self) -> io::Result<()> {
+        self.check_intact()?;
         let records = std::mem::take(&mut self.buffer.count);
         if records == 0 {
             return Ok(());

@@ -283,8 +283,9 @@ impl Perform for Arc<Driver> {
             && committed_waiters.is_empty());
         // Replies need no later entries in the journal. They still wait for a write that is in progress, and fail if it
         // fails.
-        let unwritten = (sends_messages || !are_replies_written).then_some(replica);
-        if (sends_messages || !replies.is_empty()) && !self.storage.write_journal(unwritten) {
+        let replicas = std::slice::from_ref(replica);
+        let unwritten = if sends_messages || !are_replies_written { replicas } else { &[] };
+        if (sends_messages || !replies.is_empty()) && !self.storage.write_journal_for(replicas, unwritten) {
             for held_reply in replies {
                 held_reply.delivery.reply(Err(CallError::Timeout { maybe_applied: held_reply.changed }));
             }

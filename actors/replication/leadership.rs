@@ -159,7 +159,7 @@ impl Leadership {
         });
         let _ = tokio::time::timeout(RELEASE_WITHIN, released).await;
         // The next primary may depend on the entries of this replica.
-        self.storage.write_journal([&replica]);
+        self.storage.write_journal(std::slice::from_ref(&replica));
         self.driver.drive(&replica, |out| replica.step_down(&fence, out));
     }
 

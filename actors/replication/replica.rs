@@ -168,6 +168,8 @@ pub(crate) struct LocalReplica {
     store: Option<Store>,
     /// See [`Self::is_quiet`]. It changes only under the lock.
     is_quiet: AtomicBool,
+    /// See [`Self::may_ack_before_disk`]. It changes only under the lock.
+    may_ack_before_disk: AtomicBool,
     primary_status: watch::Sender<PrimaryStatus>,
     /// Held while a new primary [adopts](super::anti_entropy::AntiEntropy::adopt) the state of a worker.
     pub(super) adoption: tokio::sync::Mutex<()>,
@@ -252,6 +254,7 @@ impl LocalReplica {
             inner: Mutex::new(inner),
             store: None,
             is_quiet: AtomicBool::new(false),
+            may_ack_before_disk: AtomicBool::new(true),
             primary_status: watch::Sender::default(),
             adoption: tokio::sync::Mutex::default(),
         }
@@ -277,6 +280,11 @@ impl LocalReplica {
     /// True if nothing has changed since the timers found no work but heartbeats.
     pub(crate) fn is_quiet(&self) -> bool {
         self.is_quiet.load(Ordering::Relaxed)
+    }
+
+    /// False if all that the replica promises waits for an fsync, so that nothing needs an early write of the journal.
+    pub(crate) fn may_ack_before_disk(&self) -> bool {
+        self.may_ack_before_disk.load(Ordering::Acquire)
     }
 
     /// Subscribes to the phase of this node as primary.
@@ -305,6 +313,7 @@ impl LocalReplica {
         inner.finish_event(self.partition, out);
         // This also covers the appends, batches and disk writes since the last event, which take the lock themselves.
         inner.role.check_invariants();
+        self.may_ack_before_disk.store(inner.may_ack_before_disk(), Ordering::Release);
         // Under the lock, so that listeners never get an older phase after a newer one.
         self.publish_status(&mut inner);
         result

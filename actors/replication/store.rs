@@ -203,11 +203,24 @@ impl Disk {
 
     /// Brings all queued changes to the disk. No other task may do that meanwhile.
     async fn save(&self) -> Result<SyncedWrites, StoreError> {
+        self.save_batch(self.take_batch()).await
+    }
+
+    fn take_batch(&self) -> Queue {
         // The states of deleted replicas are left to the trimming.
-        let mut queue = self.with_queue(|queue| {
+        self.with_queue(|queue| {
             let deleted = std::mem::take(&mut queue.deleted);
             std::mem::replace(queue, Queue { deleted, ..Queue::default() })
-        });
+        })
+    }
+
+    /// Returns whether the next batch may begin while this one is being saved. It must not pass a batch that also writes to
+    /// the store.
+    fn may_overlap(&self, queue: &Queue) -> bool {
+        queue.cluster.is_none() && queue.snapshot.is_none() && self.journal.is_slow()
+    }
+
+    async fn save_batch(&self, mut queue: Queue) -> Result<SyncedWrites, StoreError> {
         // The rest of `queue` must live until the fsync has finished, because the batch counts as lag only while
         // `since` exists.
         let dirty = Vec::from(std::mem::take(&mut queue.dirty));

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 use tumen_base::{clock, codec};
 use tumen_core::partitions::replication::WriteNumber;
@@ -24,11 +24,11 @@ use tumen_core::sorting::CollectOrdered;
 use tumen_core::wire::stable_hash;
 
 use super::end_mark::EndMark;
+use super::fsyncs::Fsyncs;
 use super::records::{KEY_LEN, RecordBuffer};
 use super::{Journal, JournalWriter, Journaled, unless_out_of_files, write_checksums};
 use crate::store::write_counters::WriteCounters;
-use crate::store::{Batch, COMMIT_DURATIONS, DataDir, DataFile, FailedSync, Keyspace, Store, StoreError};
-use parking_lot::Mutex;
+use crate::store::{Batch, DataDir, DataFile, FailedSync, Keyspace, Store, StoreError};
 
 /// Key of the [`Manifest`] in the store.
 pub const MANIFEST_KEY: &[u8] = b"segments";
@@ -83,7 +83,9 @@ pub(super) struct Segments {
     /// Lengths of the segments before the present one.
     earlier: BTreeMap<u64, u64>,
     /// The segment before the present one, until an fsync has covered its end.
-    unsynced: Option<Arc<DataFile>>,
+    pub(super) unsynced: Option<Arc<DataFile>>,
+    /// The present segment, opened once more for a second fsync. `None` if no further file could be opened.
+    pub(super) second_file: Option<Arc<DataFile>>,
     /// Length of the present segment at the last fsync.
     synced_len: u64,
     /// End of the zeros in the present segment.
@@ -118,6 +120,7 @@ impl<R: Journaled> Journal<R> {
             count: records,
             buffer: RecordBuffer::default(),
             segments: Segments::default(),
+            fsyncs: Fsyncs::after(records),
             end_mark: EndMark::default(),
         };
         writer.begin_segment(&dir, manifest, earlier, None)?;
@@ -125,7 +128,8 @@ impl<R: Journaled> Journal<R> {
             machine_boot: dir.machine_boot().unwrap_or_default(),
             dir,
             writer: Mutex::new(writer),
-            sync_lock: Mutex::default(),
+            fsync_ended: Condvar::new(),
+            slow_count: AtomicU32::new(0),
             synced: AtomicU64::new(records),
             activity: WriteCounters::default(),
             replicas: PhantomData,
@@ -170,45 +174,6 @@ impl<R: Journaled> Journal<R> {
         let mut writer = self.writer.lock();
         add(&mut writer.buffer);
         writer.write()
-    }
-
-    /// Waits until the disk has all records.
-    pub fn sync(&self) -> io::Result<()> {
-        let _only_one = self.sync_lock.lock();
-        let mut writer = self.writer.lock();
-        writer.write()?;
-        let JournalWriter { file, len, count, segments, .. } = &mut *writer;
-        if *count == self.synced() && segments.unsynced.is_none() {
-            return Ok(());
-        }
-        if *len - segments.synced_len < SMALL_LEN && segments.zeroed_len < *len + SMALL_LEN {
-            // The zeros are written under the lock. Otherwise they could overwrite a record that is appended
-            // concurrently.
-            let from = segments.zeroed_len.max(*len);
-            // On a full disk the write of a later record fails too.
-            drop(file.write_at(&ZEROS, from));
-            segments.zeroed_len = from + ZEROS.len() as u64;
-        }
-        segments.synced_len = *len;
-        let files = [segments.unsynced.take(), Some(Arc::clone(file))];
-        let salt = segments.salt;
-        let count = *count;
-        // Replicas keep appending during the fsync, so only the records up to `count` are durable after it.
-        drop(writer);
-        let begun = Instant::now();
-        let result = files.iter().flatten().try_for_each(|file| file.sync());
-        COMMIT_DURATIONS.record(begun.elapsed());
-        let mut writer = self.writer.lock();
-        // The effect of a failed fsync is unknown, and a second one would hide that.
-        writer.is_broken |= result.is_err();
-        result.inspect_err(|_| failed_sync(&self.dir).set())?;
-        // The mark comes before anybody can learn that these records are durable (K5).
-        writer.end_mark.mark_synced(count);
-        self.synced.store(count, Ordering::SeqCst);
-        // A stamp is valid only in the segment that it names, and another one may have begun during the fsync.
-        let stamp = stamp(SYNCED, salt, writer.number, count);
-        // An append may have failed during the fsync. Nothing may follow its torn bytes, and `write` returns the error.
-        if writer.is_broken { writer.write() } else { writer.append(&stamp) }
     }
 
     /// Number of the last record in a segment that the disk has.
@@ -263,6 +228,25 @@ impl<R: Journaled> Journal<R> {
 }
 
 impl JournalWriter {
+    /// Writes zeros ahead of the records, if the next fsync is small.
+    pub(super) fn prepare_fsync(&mut self) {
+        let Self { file, len, segments, .. } = self;
+        if *len - segments.synced_len < SMALL_LEN && segments.zeroed_len < *len + SMALL_LEN {
+            // The zeros are written under the lock. Otherwise they could overwrite a record that is appended
+            // concurrently.
+            let from = segments.zeroed_len.max(*len);
+            // On a full disk the write of a later record fails too.
+            drop(file.write_at(&ZEROS, from));
+            segments.zeroed_len = from + ZEROS.len() as u64;
+        }
+        segments.synced_len = *len;
+    }
+
+    /// Returns the stamp for an fsync of this many records. A stamp is valid only in the segment that it names.
+    pub(super) fn synced_stamp(&self, count: u64) -> [u8; STAMP_LEN] {
+        stamp(SYNCED, self.segments.salt, self.number, count)
+    }
+
     /// The present file is the empty last segment of the manifest.
     fn begin_segment(
         &mut self,
@@ -276,7 +260,9 @@ impl JournalWriter {
         self.number = number;
         self.len = 0;
         self.buffer.segment = number;
-        self.segments = Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 };
+        // It is opened before the first write, so that it gets all errors.
+        let second_file = dir.open_again(&file_name(number), &self.file).ok().map(Arc::new);
+        self.segments = Segments { salt, earlier, unsynced, second_file, synced_len: 0, zeroed_len: 0 };
         self.end_mark.begin_segment(dir, manifest);
         self.append(&stamp(START, salt, number, self.count))
     }

@@ -66,6 +66,14 @@ impl DataDir {
         }
     }
 
+    /// Opens a file of this directory a second time, so that both get each error of an fsync.
+    pub(crate) fn open_again(&self, name: &str, file: &DataFile) -> io::Result<DataFile> {
+        match file {
+            DataFile::Real(_) => File::options().write(true).open(self.path_of(name)).map(DataFile::Real),
+            DataFile::Simulated(file) => Ok(DataFile::Simulated(file.clone())),
+        }
+    }
+
     /// Reads a whole file.
     pub fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         match self {

@@ -65,7 +65,7 @@ pub enum TableWork {
 }
 
 /// An open file of a simulated disk.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SimulatedFile {
     disk: SimulatedDisk,
     inode: u64,
@@ -166,7 +166,7 @@ impl SimulatedDisk {
         state.write_times.record(state.delay);
     }
 
-    pub(super) fn write_time(&self) -> Duration {
+    pub(crate) fn write_time(&self) -> Duration {
         self.state.lock().write_times.usual()
     }
 

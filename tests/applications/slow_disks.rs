@@ -77,3 +77,46 @@ async fn a_lone_node_does_not_wait_for_the_lease_of_its_previous_boot() {
     }
     cluster.assert_invariants();
 }
+
+#[tokio::test]
+async fn a_write_does_not_wait_for_the_fsync_of_another_writer() {
+    let cluster = start_slow().await;
+    let node = cluster.node(0);
+    let write = async |key: &str, delay: Duration| {
+        sleep(delay).await;
+        let begun = Instant::now();
+        node.entity::<Counter>(key).add().await.unwrap();
+        begun.elapsed()
+    };
+    // The first write of a node to a partition opens a session.
+    tokio::join!(write("a", Duration::ZERO), write("b", Duration::ZERO));
+    sleep(SECOND / 2).await;
+
+    let (_, later) = tokio::join!(write("a", Duration::ZERO), write("b", FSYNC / 4));
+    assert!((FSYNC..FSYNC * 3 / 2).contains(&later), "{later:?}");
+}
+
+#[tokio::test]
+async fn a_power_cut_between_overlapping_fsyncs_loses_no_acknowledged_write() {
+    let cluster = start_slow().await;
+    let mut acknowledged = [0; 3];
+    for step in 0..12 {
+        let node = cluster.node(0);
+        let writers = acknowledged.iter_mut().zip(0..).map(async |(last, nth)| {
+            sleep(FSYNC / 3 * nth).await;
+            loop {
+                let count = node.entity::<Counter>(format!("key-{nth}")).add().await.unwrap();
+                assert!(count > *last, "step {step}: {count} after {last}");
+                *last = count;
+            }
+        });
+        drop(tokio::time::timeout(2 * SECOND + FSYNC * step / 12, join_all(writers)).await);
+
+        cluster.crash_all().await;
+        for number in 0..3 {
+            cluster.restart(number).await;
+        }
+        cluster.settle().await;
+    }
+    assert!(acknowledged.iter().all(|count| *count > 400), "{acknowledged:?}");
+}

@@ -214,7 +214,7 @@ impl WorkerLog {
             .ok()?
             .committed_end(self.kind)?;
         // The replica is unlocked by now, because writing the journal locks it.
-        (self.services.storage.write_journal([&self.replica])
+        (self.services.storage.write_journal(std::slice::from_ref(&self.replica))
             && self.services.local.may_reply(self.replica.partition))
         .then_some(end)
     }

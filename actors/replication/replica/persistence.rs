@@ -146,7 +146,7 @@ impl LocalReplica {
 
 impl Inner {
     /// This stays true while the disk lags, because an earlier acknowledgement may still be in flight.
-    fn may_ack_before_disk(&self) -> bool {
+    pub(super) fn may_ack_before_disk(&self) -> bool {
         self.config.mode != Mode::Strong || self.role.replica_log().acks() == AckPolicy::BeforeDisk
     }
 

@@ -48,15 +48,26 @@ impl ReplicaStorage {
     /// Writes the changes of these replicas to the journal, so that they survive a killed process. Callers do this
     /// before anything that depends on them leaves the node. `false`: the disk accepts no further writes, and nothing may
     /// leave.
-    pub(in crate::replication) fn write_journal<'a>(
+    pub(in crate::replication) fn write_journal(&self, replicas: &[Arc<LocalReplica>]) -> bool {
+        self.write_journal_for(replicas, replicas)
+    }
+
+    /// As [`Self::write_journal`], if the journal has already taken the changes of all but the `unwritten` replicas.
+    pub(in crate::replication) fn write_journal_for(
         &self,
-        replicas: impl IntoIterator<Item = &'a Arc<LocalReplica>>,
+        replicas: &[Arc<LocalReplica>],
+        unwritten: &[Arc<LocalReplica>],
     ) -> bool {
         let Some(disk) = &self.disk else { return true };
         if disk.is_distrusted.load(Ordering::Acquire) {
             return false;
         }
-        let result = disk.journal.write_changes(replicas).map_err(|error| disk.journal.error(&error));
+        // In `strong`, the disk writer does all writing, and holds the journal's lock meanwhile.
+        if disk.failed().is_none() && !replicas.iter().any(|replica| replica.may_ack_before_disk()) {
+            return true;
+        }
+
+        let result = disk.journal.write_changes(unwritten).map_err(|error| disk.journal.error(&error));
         if let Err(error) = &result {
             self.handle_disk_failed(disk, error);
         }

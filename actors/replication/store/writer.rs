@@ -4,8 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+
 use super::storage::ReplicaStorage;
-use super::{Disk, SyncedWrites};
+use super::{Disk, Queue, SyncedWrites};
 use crate::replication::driver::Driver;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
@@ -13,14 +18,17 @@ use crate::replication::replica_table::ReplicaTable;
 use crate::store::{DataDir, StoreError};
 use crate::task;
 
+/// Maximum number of batches that are being saved. Only a slow disk gets more than one.
+const SAVES_MAX: u32 = 2;
+
 /// Saves the changes of the replicas, and tells them when the disk has these.
 pub(crate) struct DiskWriter {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
-    /// Held during each save, so that a copy of the store sees none in progress.
-    save_lock: tokio::sync::Mutex<()>,
+    /// Each save holds a permit. A copy of the store takes all, so that it sees no save in progress.
+    saves: Arc<Semaphore>,
     /// Held for as long as `run_disk_writer` runs, so that `close` never saves concurrently with it.
     write_lock: tokio::sync::Mutex<()>,
 }
@@ -37,7 +45,7 @@ impl DiskWriter {
             replicas: Arc::clone(replicas),
             storage: Arc::clone(storage),
             driver: Arc::clone(driver),
-            save_lock: tokio::sync::Mutex::default(),
+            saves: Arc::new(Semaphore::new(SAVES_MAX as usize)),
             write_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -47,14 +55,33 @@ impl DiskWriter {
     pub(in crate::replication) async fn run_disk_writer(self: &Arc<Self>, disk: Arc<Disk>) {
         let stopping = self.local.stopping.clone();
         let _writing = self.write_lock.lock().await;
+        let mut in_flight = None;
         // Only the wait is cancelled. A cancelled save would drop the changes that it has taken from the queue.
         while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
-            let _saving = self.save_lock.lock().await;
-            match disk.save().await {
-                Ok(writes) => self.handle_written(writes),
-                Err(error) => return self.storage.handle_disk_failed(&disk, &error),
+            let permit = Arc::clone(&self.saves).acquire_owned().await;
+            let batch = disk.take_batch();
+            let may_overlap = disk.may_overlap(&batch);
+
+            let saving = Arc::clone(self).save(Arc::clone(&disk), batch, in_flight.take());
+            if may_overlap {
+                in_flight = Some(task::spawn(saving.inspect(|_| drop(permit))));
+            } else if !saving.await {
+                return;
             }
         }
+        OptionFuture::from(in_flight).await;
+    }
+
+    /// Saves a batch, and tells its replicas after those of the `earlier` batch. Returns false if either has failed.
+    async fn save(self: Arc<Self>, disk: Arc<Disk>, batch: Queue, earlier: Option<JoinHandle<bool>>) -> bool {
+        let saved =
+            disk.save_batch(batch).await.inspect_err(|error| self.storage.handle_disk_failed(&disk, error));
+        let is_earlier_saved = OptionFuture::from(earlier).await.is_none_or(|it| it.unwrap_or(false));
+        match saved {
+            Ok(writes) if is_earlier_saved => self.handle_written(writes),
+            Ok(_) | Err(_) => return false,
+        }
+        true
     }
 
     fn handle_written(&self, writes: SyncedWrites) {
@@ -71,7 +98,7 @@ impl DiskWriter {
     pub(crate) async fn copy_to(&self, dir: &Path) -> Result<(), StoreError> {
         let Some(disk) = self.storage.disk().cloned() else { return Ok(()) };
 
-        let saving = self.save_lock.lock().await;
+        let saving = self.saves.acquire_many(SAVES_MAX).await;
         for replica in self.replicas.all().iter() {
             disk.queue_write(replica, false);
         }
