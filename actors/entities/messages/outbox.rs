@@ -15,6 +15,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
+use tumen_core::MonotonicTime;
 use tumen_core::PartitionId;
 use tumen_core::entities::messages::requests::{Batch, DELIVER, Receipt, stamp};
 use tumen_core::entities::messages::{Marks, MessageLocation, Moves, Number, Sent};
@@ -31,8 +32,9 @@ use crate::entities::replies::{encode_reply, malformed};
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 
-/// The rows of confirmed messages may remain for this long, so that one entry can delete many of them.
-const DELETE_WITHIN: Duration = Duration::from_millis(100);
+/// All partitions of a node delete the rows of confirmed messages at the same moments, this far apart. The deletions then
+/// share one fsync, and rarely delay other writes. A late deletion risks only a redelivery, which the receiver skips (O5).
+const DELETE_EVERY: Duration = Duration::from_secs(1);
 
 /// Tracks the batches in flight, and processes their receipts.
 #[derive(Default)]
@@ -133,13 +135,14 @@ impl OutboxSender {
             has_results = true;
             messages.mark_changed();
         }
-        if !self.confirmed.is_empty() {
-            self.delete_at.get_or_insert(partition.now.instant + DELETE_WITHIN);
+        if !self.confirmed.is_empty() && self.delete_at.is_none() {
+            let next = partition.now.messages.as_nanos().next_multiple_of(DELETE_EVERY.as_nanos() as u64);
+            self.delete_at = Some(partition.now.instant_of(MonotonicTime::from_nanos(next)));
         }
         has_results
     }
 
-    /// Deletes the rows of confirmed messages, once they fill an entry or [`DELETE_WITHIN`] has passed.
+    /// Deletes the rows of confirmed messages, once they fill an entry or are [due](DELETE_EVERY).
     pub(crate) fn delete_confirmed(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let is_due = self.delete_at.take_if(|at| *at <= partition.now.instant).is_some();
         let len_min = if is_due { 1 } else { MOVED_AT_ONCE };

@@ -22,7 +22,9 @@ pub(super) struct SentReminder {
 impl From<Reminder> for SentReminder {
     fn from(Reminder { mut name, due, period_ms, failures, plan }: Reminder) -> Self {
         if let Some(plan) = plan {
-            name = format!("{}{} {name}", " ".repeat(PADDING_LEN), HEXLOWER.encode(&plan.encode()));
+            let mut encoded = Vec::new();
+            plan.encode(&mut encoded);
+            name = format!("{}{} {name}", " ".repeat(PADDING_LEN), HEXLOWER.encode(&encoded));
         }
         Self { name, due, period_ms, failures }
     }
