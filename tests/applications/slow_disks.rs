@@ -23,8 +23,16 @@ impl Counter {
     }
 }
 
+#[derive(Default)]
+struct Idle;
+
+#[tumen::child("idle")]
+impl Idle {
+    fn ping(&mut self) {}
+}
+
 async fn start(nodes: usize) -> TestCluster {
-    TestCluster::new(nodes).seed(1).disks().start(|node| node.register::<Counter>()).await
+    TestCluster::new(nodes).seed(1).disks().start(|node| node.register::<Counter>().register::<Idle>()).await
 }
 
 async fn start_slow() -> TestCluster {
@@ -119,4 +127,18 @@ async fn a_power_cut_between_overlapping_fsyncs_loses_no_acknowledged_write() {
         cluster.settle().await;
     }
     assert!(acknowledged.iter().all(|count| *count > 400), "{acknowledged:?}");
+}
+
+#[tokio::test]
+async fn the_start_of_a_child_waits_for_two_fsyncs() {
+    let cluster = start_slow().await;
+    let node = cluster.node(0);
+    // The first request of a node to a directory opens a session.
+    node.spawn_child::<Idle>("child", ()).await.unwrap().ping().await.unwrap();
+    node.terminate_child("child").await.unwrap();
+    sleep(SECOND / 2).await;
+
+    let begun = Instant::now();
+    node.spawn_child::<Idle>("child", ()).await.unwrap();
+    assert!((2 * FSYNC..3 * FSYNC).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 }

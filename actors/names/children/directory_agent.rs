@@ -142,6 +142,7 @@ impl DirectoryAgent {
 
         let facts = member_facts(&state.snapshot);
         let actions = commands.handle_members(now, &directory, state.snapshot.version, facts);
+        self.context.table.offer_chooser(partition, commands.chooser());
         state.active = Some(Active { commands, directory });
         self.perform(myself, state, actions);
     }
@@ -357,7 +358,9 @@ impl Actor for DirectoryAgent {
             }
             DirectoryAgentMsg::Snapshot(_) => {
                 let facts = member_facts(&state.snapshot);
-                commands.handle_members(now, directory, state.snapshot.version, facts)
+                let actions = commands.handle_members(now, directory, state.snapshot.version, facts);
+                self.context.table.offer_chooser(self.fence.partition, commands.chooser());
+                actions
             }
             DirectoryAgentMsg::Reports(from, reports) => {
                 let mut actions = Vec::new();

@@ -332,7 +332,9 @@ impl Primary {
                 }
                 changes.extend(jobs::changes_for(&self.directory, &request));
                 self.commit_all(&changes, false)?;
-                Ok(EntryState { number: self.number(&request) })
+                let number = self.number(&request);
+                self.assign_if_added(request.name(), &changes)?;
+                Ok(EntryState { number })
             }
             Err((changes, rejected)) => {
                 self.context.table.counters().count_rejected();
@@ -520,6 +522,17 @@ impl Primary {
             }
             Request::RemoveMeta { key } => vec![directory.validate_remove_meta(key)?],
         })
+    }
+
+    /// Places a new child in the request's own log entry, which saves its start one fsync.
+    fn assign_if_added(&mut self, name: &Name, changes: &[Change]) -> Result<(), CallError> {
+        if changes.iter().any(|change| matches!(change, Change::ChildAdded { .. }))
+            && let Some(chooser) = self.context.table.chooser(self.id)
+            && let Some(assigned) = chooser.assign_added(&mut self.directory, name)
+        {
+            return self.commit_all(&[assigned], true);
+        }
+        Ok(())
     }
 
     /// Present claim number of the request's name or key.

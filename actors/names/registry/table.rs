@@ -22,8 +22,8 @@ mod watchers;
 
 use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
 use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -31,6 +31,7 @@ use tokio::sync::broadcast;
 use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
+use tumen_core::names::children::commands::NodeChooser;
 use tumen_core::names::children::records::is_internal;
 use tumen_core::names::children::schedules::ScheduleFailures;
 use tumen_core::names::children::shards;
@@ -125,6 +126,8 @@ struct ShardsAndWatchers {
 struct Shard {
     inner: RwLock<ShardState>,
     position: watch::Sender<LogPosition>,
+    /// Alive while the directory's agent runs on this node, and has these members.
+    chooser: Mutex<Weak<NodeChooser>>,
 }
 
 #[derive(Default)]
@@ -183,7 +186,11 @@ impl Peers {
 
 impl Default for NameTable {
     fn default() -> Self {
-        let shard = |_| Shard { inner: RwLock::default(), position: watch::Sender::new(LogPosition::ZERO) };
+        let shard = |_| Shard {
+            inner: RwLock::default(),
+            position: watch::Sender::new(LogPosition::ZERO),
+            chooser: Mutex::default(),
+        };
         let shards = (0..DIRECTORIES).map(shard).collect();
         Self {
             shared: Arc::new(ShardsAndWatchers {

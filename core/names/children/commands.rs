@@ -29,13 +29,14 @@ mod shard_placement;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use self::audits::Audit;
 use self::history::History;
-pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
+pub use self::node_selection::{NodeChooser, allowed_hosts, fitting_hosts, missing_labels};
 use self::permanently_failed_children::PermanentlyFailedChildren;
 pub(crate) use self::reports::FAILURE_LEN_MAX;
 pub use self::restarts::ChildProblem;
@@ -155,9 +156,8 @@ pub struct StartCommands {
     epoch: Epoch,
     snapshot_version: Version,
     config: Config,
-    placements: PlacementRegistry,
+    chooser: Arc<NodeChooser>,
     last_batch: u64,
-    members: Vec<MemberFacts>,
     tasks: SortedMap<Name, Task>,
     /// The tasks, ordered by due time.
     due: BTreeSet<(MonotonicTime, Name)>,
@@ -198,9 +198,8 @@ impl StartCommands {
             epoch,
             snapshot_version: Version::ZERO,
             config,
-            placements,
+            chooser: Arc::new(NodeChooser { members: Vec::new(), placements }),
             last_batch: 0,
-            members: Vec::new(),
             tasks: SortedMap::new(),
             due: BTreeSet::new(),
             pending_changes: SortedMap::new(),
@@ -244,7 +243,8 @@ impl StartCommands {
 
         self.snapshot_version = version;
         self.review_sets(now, directory);
-        self.members = members;
+        // This ends the use of the previous members by those who have a weak reference.
+        Arc::make_mut(&mut self.chooser).members = members;
 
         // Children that wait for a node may find one now, and nodes that were unfit may have changed.
         for history in self.histories.values_mut() {
@@ -333,7 +333,7 @@ impl StartCommands {
         };
         // This primary or the mover may not have the newest snapshot.
         if let Some(to) = to {
-            if !self.members.iter().any(|member| member.node == to && member.accepts_children) {
+            if !self.chooser.members.iter().any(|member| member.node == to && member.accepts_children) {
                 return Vec::new();
             }
             self.targets.insert(name.clone(), to);
@@ -411,7 +411,7 @@ impl StartCommands {
 
     /// Removes nodes that are no longer members, which frees their names.
     fn remove_departed_nodes(&mut self, directory: &Directory) -> Vec<Action> {
-        if self.members.is_empty() {
+        if self.chooser.members.is_empty() {
             return Vec::new();
         }
 

@@ -640,8 +640,12 @@ impl Directory {
     /// over all names.
     #[must_use]
     pub fn indexed(mut self) -> Self {
-        self.index = Some(Box::new(self.names.iter().collect()));
+        self.ensure_index();
         self
+    }
+
+    pub(crate) fn ensure_index(&mut self) {
+        self.index.get_or_insert_with(|| Box::new(self.names.iter().collect()));
     }
 
     /// Time of the latest [`Change::Clock`], zero if there was none.

@@ -398,7 +398,10 @@ fn read_each<'a>(mut bytes: &'a [u8], mut visit: impl FnMut(Encoded<'a>) -> Opti
 fn split_head(bytes: &[u8]) -> Option<(Reminder, usize)> {
     let &[ref times @ .., failures, name_len] = bytes.first_chunk::<HEAD_LEN>()?;
     let [due, period_ms] = [0, 1].map(|nth| u64::from_le_bytes(times.as_chunks().0[nth]));
-    Some((Reminder { name: String::new(), due: UnixMillis(due), period_ms, failures, plan: None }, name_len.into()))
+    Some((
+        Reminder { name: String::new(), due: UnixMillis(due), period_ms, failures, plan: None },
+        name_len.into(),
+    ))
 }
 
 /// Rounds up to whole milliseconds.

@@ -1,6 +1,10 @@
-//! Reads the children for the mover.
+//! Reads the children for the mover, and passes the members from a directory's agent to its primary.
+
+use std::sync::Arc;
 
 use parking_lot::MutexGuard;
+use tumen_core::ids::PartitionId;
+use tumen_core::names::children::commands::NodeChooser;
 use tumen_core::names::children::planner::ChildFacts;
 use tumen_core::names::children::start_log::StartLog;
 use tumen_core::names::children::{handover, shards};
@@ -9,6 +13,19 @@ use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Specification, d
 use super::{NameEntry, NameTable, ShardState, Step};
 
 impl NameTable {
+    /// Lets a directory's primary place new children by the members that its agent knows. With newer members, it could
+    /// assign a child to a node that the agent takes for removed (N7).
+    pub(crate) fn offer_chooser(&self, directory: PartitionId, chooser: &Arc<NodeChooser>) {
+        if let Some(shard) = self.shard(directory) {
+            *shard.chooser.lock() = Arc::downgrade(chooser);
+        }
+    }
+
+    /// Returns `None` while the directory's agent places no children.
+    pub(crate) fn chooser(&self, directory: PartitionId) -> Option<Arc<NodeChooser>> {
+        self.shard(directory)?.chooser.lock().upgrade()
+    }
+
     /// Returns what this node knows about failed starts. Don't read the table while you hold the result.
     pub fn start_log(&self) -> MutexGuard<'_, StartLog> {
         self.shared.start_log.lock()

@@ -9,13 +9,16 @@
 //!                           └▶ a fault ─▶ first start: refused immediately; a later start uses the placement by name
 //! ```
 
+use std::sync::Arc;
+
 use super::{Action, MemberFacts, StartCommands, Task};
 use crate::ids::{Kind, NodeBoot};
 use crate::names::children::placement::{Candidate, PlacementRequest, PlacementStrategy};
-use crate::names::children::placement_registry::PlacementError;
+use crate::names::children::placement_registry::{PlacementError, PlacementRegistry};
+use crate::names::children::shards;
 use crate::names::children::specification::Specification;
 use crate::names::name::Name;
-use crate::names::registry::claim::{Child, Reason};
+use crate::names::registry::claim::{Child, ChildStatus, Reason};
 use crate::names::registry::directory::{Change, Directory};
 use crate::time::MonotonicTime;
 
@@ -75,7 +78,91 @@ impl MemberFacts {
     }
 }
 
+/// Returns whether a placement may look at the number of children on each node.
+const fn counts_children(placing: &PlacementStrategy) -> bool {
+    matches!(placing, PlacementStrategy::LeastLoaded | PlacementStrategy::Own(_))
+}
+
+/// The members and the placements from which a directory's primary selects nodes.
+#[derive(Clone, Debug)]
+pub struct NodeChooser {
+    pub(super) members: Vec<MemberFacts>,
+    pub(super) placements: PlacementRegistry,
+}
+
+impl NodeChooser {
+    /// Returns the change that assigns a child which was just added, so that both share one log entry. `None` leaves the
+    /// child to [`StartCommands`], which handles all that can make a first start wait or fail.
+    ///
+    /// The directory may have uncommitted changes, and gets an index if the placement counts children.
+    pub fn assign_added(&self, directory: &mut Directory, name: &Name) -> Option<Change> {
+        let claim = directory.get(name)?;
+        let child =
+            claim.child().filter(|child| child.status == ChildStatus::Waiting && child.restarts == 0)?;
+        let is_in_set = shards::is_guard(&child.spec) || shards::set_of(name).is_some();
+        if is_in_set || directory.tree_record(name).is_some_and(|it| it.phase.delays_start()) {
+            return None;
+        }
+
+        let claim_number = claim.number;
+        let spec = Arc::clone(&child.spec);
+        if counts_children(spec.strategy()) {
+            directory.ensure_index();
+        }
+        let mut hosts = allowed_hosts(&self.members, &spec);
+        hosts.retain(|member| member.serves);
+        keep_preferred(&mut hosts, &spec);
+        if hosts.is_empty() {
+            return None;
+        }
+
+        let Selection::Node(node) = self.ask(directory, name, spec.strategy(), &hosts) else { return None };
+        Some(Change::Assigned { name: name.clone(), claim_number, node })
+    }
+
+    fn ask(
+        &self,
+        directory: &Directory,
+        name: &Name,
+        placing: &PlacementStrategy,
+        hosts: &[&MemberFacts],
+    ) -> Selection {
+        let traits: Vec<_> = hosts.iter().map(|member| &member.traits).collect();
+        let candidates: Vec<Candidate<'_>> = (hosts.iter())
+            .map(|member| Candidate {
+                node: &member.node,
+                weight: member.weight.max(1),
+                children: if counts_children(placing) { directory.count_on(&member.node) } else { 0 },
+            })
+            .collect();
+
+        let there = self.members.iter().filter(|member| member.serves).count();
+        let number = directory.get(name).map_or(0, |claim| claim.number.0);
+        let members = self.members.len();
+        let request = PlacementRequest { name, number, candidates: &candidates, there, members };
+
+        match self.placements.pick(placing, &request, &traits) {
+            Ok(Some(at)) => match candidates.get(at) {
+                Some(candidate) => Selection::Node(candidate.node.clone()),
+                None => Selection::NoNode(format!("placement {placing} returned no present node")),
+            },
+            Ok(None) => {
+                let count = candidates.len();
+                Selection::NoNode(format!(
+                    "placement {placing} selected none of {count} candidates, with {there} of {members} members present"
+                ))
+            }
+            Err(fault) => Selection::PlacementFailed(fault),
+        }
+    }
+}
+
 impl StartCommands {
+    /// Returns the members and placements that this state machine uses at present.
+    pub const fn chooser(&self) -> &Arc<NodeChooser> {
+        &self.chooser
+    }
+
     /// The change to log for a child that waits for a node, or the time of the next attempt.
     pub(super) fn place_child(
         &self,
@@ -109,7 +196,7 @@ impl StartCommands {
                 Ok(assigned(node))
             }
             // A node with the labels may join at any time, so even a first start waits.
-            Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => {
+            Selection::NoNode(_) if missing_labels(&self.chooser.members, &child.spec).is_some() => {
                 Err(MonotonicTime::MAX)
             }
             Selection::NoNode(cause) if is_first && now >= task.since + self.config.choose_within => {
@@ -174,7 +261,7 @@ impl StartCommands {
     ) -> Selection {
         let history = self.histories.get(name);
         let kind = &child.spec.kind;
-        let mut all = allowed_hosts(&self.members, &child.spec);
+        let mut all = allowed_hosts(&self.chooser.members, &child.spec);
         all.retain(|member| {
             self.serves(&member.node) && history.is_none_or(|it| !it.unfit_nodes.contains(&member.node))
         });
@@ -187,7 +274,7 @@ impl StartCommands {
         if let Some(target) = self.targets.get(name)
             && let Some(host) = all.iter().find(|it| it.node == *target)
         {
-            return self.ask_placement(directory, name, placing, &[*host]);
+            return self.chooser.ask(directory, name, placing, &[*host]);
         }
         if let Some(node) = history.and_then(|it| it.stays_on(self.config.local_restarts))
             && all.iter().any(|it| it.node == *node)
@@ -204,48 +291,12 @@ impl StartCommands {
         }
         keep_preferred(&mut preferred, &child.spec);
 
-        match self.ask_placement(directory, name, placing, &preferred) {
+        match self.chooser.ask(directory, name, placing, &preferred) {
             // A user's placement may accept only a node on which the child has failed, or which it does not prefer.
             Selection::NoNode(_) if preferred.len() < all.len() => {
-                self.ask_placement(directory, name, placing, &all)
+                self.chooser.ask(directory, name, placing, &all)
             }
             selection => selection,
-        }
-    }
-
-    fn ask_placement(
-        &self,
-        directory: &Directory,
-        name: &Name,
-        placing: &PlacementStrategy,
-        hosts: &[&MemberFacts],
-    ) -> Selection {
-        let traits: Vec<_> = hosts.iter().map(|member| &member.traits).collect();
-        let candidates: Vec<Candidate<'_>> = (hosts.iter())
-            .map(|member| Candidate {
-                node: &member.node,
-                weight: member.weight.max(1),
-                children: directory.count_on(&member.node),
-            })
-            .collect();
-
-        let there = self.members.iter().filter(|member| member.serves).count();
-        let number = directory.get(name).map_or(0, |claim| claim.number.0);
-        let members = self.members.len();
-        let request = PlacementRequest { name, number, candidates: &candidates, there, members };
-
-        match self.placements.pick(placing, &request, &traits) {
-            Ok(Some(at)) => match candidates.get(at) {
-                Some(candidate) => Selection::Node(candidate.node.clone()),
-                None => Selection::NoNode(format!("placement {placing} returned no present node")),
-            },
-            Ok(None) => {
-                let count = candidates.len();
-                Selection::NoNode(format!(
-                    "placement {placing} selected none of {count} candidates, with {there} of {members} members present"
-                ))
-            }
-            Err(fault) => Selection::PlacementFailed(fault),
         }
     }
 
@@ -254,7 +305,7 @@ impl StartCommands {
         let needs = spec.needs();
         !needs.requires.is_empty()
             && self.serves(node)
-            && self.members.iter().any(|member| member.node == *node && !needs.allows(&member.traits))
+            && self.chooser.members.iter().any(|member| member.node == *node && !needs.allows(&member.traits))
     }
 
     /// True if the node may receive commands. A returning node receives none while the log still has to record its
@@ -264,7 +315,7 @@ impl StartCommands {
     }
 
     pub(super) fn is_member(&self, node: &NodeBoot) -> bool {
-        let at = self.members.binary_search_by(|member| member.node.node.cmp(&node.node));
-        at.is_ok_and(|at| self.members[at].node == *node && self.members[at].serves)
+        let at = self.chooser.members.binary_search_by(|member| member.node.node.cmp(&node.node));
+        at.is_ok_and(|at| self.chooser.members[at].node == *node && self.chooser.members[at].serves)
     }
 }

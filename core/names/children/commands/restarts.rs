@@ -79,7 +79,7 @@ impl StartCommands {
         let child = claim.child()?;
         let spec = Arc::clone(&child.spec);
         let is_unplaced = self.tasks.get(name)?.is_unplaced;
-        if is_unplaced && let Some(detail) = missing_labels(&self.members, &spec) {
+        if is_unplaced && let Some(detail) = missing_labels(&self.chooser.members, &spec) {
             let problem = Trouble::WaitsForNode;
             let detail = match shards::parse(name) {
                 Some((set, _)) => format!("{detail}; `tumen shards pause {set}` ends the wait"),
@@ -178,7 +178,7 @@ impl StartCommands {
     /// make it fail permanently.
     fn could_have_stayed(&self, name: &Name) -> bool {
         let from = self.histories.get(name).and_then(|history| history.moved_from.as_ref());
-        self.members.iter().any(|member| Some(&member.node) == from && member.accepts_children)
+        self.chooser.members.iter().any(|member| Some(&member.node) == from && member.accepts_children)
     }
 
     /// Returns the change that records a child which `release` abandons.

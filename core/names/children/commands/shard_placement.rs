@@ -211,7 +211,7 @@ impl StartCommands {
 
     /// Returns the nodes for a set with their weights, the youngest first.
     fn hosts_of(&self, spec: &Specification) -> Vec<(NodeBoot, u32)> {
-        let hosts = fitting_hosts(&self.members, spec).into_iter().filter(|it| self.serves(&it.node));
+        let hosts = fitting_hosts(&self.chooser.members, spec).into_iter().filter(|it| self.serves(&it.node));
         let mut hosts: Vec<_> = hosts.map(|it| (it.node.clone(), it.weight.max(1))).collect();
         hosts.shared_sort_by_key(|(node, _)| Reverse(node.boot));
         hosts
