@@ -25,6 +25,7 @@
 pub(crate) mod arbiter;
 mod assembly;
 pub(crate) mod backup;
+mod capacity_waits;
 pub(crate) mod configuration;
 pub(crate) mod consensus;
 pub(crate) mod deploys;
@@ -40,6 +41,7 @@ mod stopping;
 mod supervision;
 
 pub use self::arbiter::arbitration::reverting::NotReverted;
+pub use self::capacity_waits::CapacityWait;
 pub use self::configuration::cluster_config::{ConfigFailure, ConfigWriteStep};
 pub use self::configuration::settings::{
     ArbiterSettings, SeedDiscovery, Settings, StrategyFactory, TransportFactory,

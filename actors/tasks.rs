@@ -10,11 +10,13 @@
 //!
 //! Each instance has its own [`Tasks`] with its own inbox, so no message can reach a successor.
 
+mod follow_up;
 mod group;
 mod inbox;
 mod linked_actor;
 mod linked_streams;
 mod members;
+mod moves;
 mod spawn_error;
 mod spawner;
 mod watchdog;
@@ -38,10 +40,13 @@ pub use self::linked_actor::LinkedActor;
 pub(crate) use self::linked_actor::send_marker;
 pub(crate) use self::linked_streams::{LinkedStream, STREAM_TASK};
 use self::members::Member;
+pub(crate) use self::moves::MoveDelay;
 pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;
 pub use self::watchdog::Watchdog;
-use crate::supervision::{Count, Interrupted, StopSignal, SupervisedInstance};
+use crate::supervision::{
+    ActorLimit, Count, GaugeOwner, Interrupted, LimitGauges, StopSignal, SupervisedInstance,
+};
 
 /// Number of messages that an owner takes from its tasks before it reads its mailbox again.
 pub(crate) const NEWS_AT_ONCE: usize = 16;
@@ -75,6 +80,7 @@ struct State {
     /// True once no task begins and no message is accepted.
     is_closed: bool,
     stop: Stop,
+    gauges: LimitGauges,
 }
 
 /// How far the orderly stop of the owner has come.
@@ -140,6 +146,16 @@ impl Tasks {
             tasks.signal().stopping().await;
             tasks.wait_until(|state| state.last_id > 0).await;
         }
+    }
+
+    /// Shows how much the owner uses of a limit, until the owner exits.
+    pub fn set_gauge(&self, limit: ActorLimit, used: usize) {
+        self.0.state.lock().set_gauge(limit, used);
+    }
+
+    /// Returns the owner, for gauges that are kept elsewhere.
+    pub fn gauge_owner(&self) -> Option<GaugeOwner> {
+        self.0.state.lock().gauge_owner()
     }
 
     /// Returns whether [`Self::take_news`] may return anything.
@@ -209,6 +225,7 @@ impl Tasks {
         self.close();
         self.update(|state| {
             state.members.clear();
+            state.gauges = LimitGauges::new();
             state.owner.take()
         });
     }
@@ -221,7 +238,7 @@ impl Tasks {
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.0.state.lock();
         let result = change(&mut state);
-        state.report_inbox();
+        state.report_use();
         let has_news = state.has_news();
         let had_news = self.0.has_news.swap(has_news, Ordering::AcqRel);
         if has_news && !had_news {
@@ -264,10 +281,20 @@ impl State {
         }
     }
 
-    fn report_inbox(&mut self) {
+    fn report_use(&mut self) {
         if let Some(owner) = &self.owner {
             self.inbox.report_to(&owner.supervised);
         }
+        self.set_gauge(ActorLimit::Tasks, self.members.len());
+        self.set_gauge(ActorLimit::TaskMessages, self.inbox.len());
+    }
+
+    fn set_gauge(&self, limit: ActorLimit, used: usize) {
+        self.gauges.set(limit, used, || self.gauge_owner());
+    }
+
+    fn gauge_owner(&self) -> Option<GaugeOwner> {
+        self.owner.as_ref().map(|owner| (owner.supervised.actor_tracker().clone(), owner.name()))
     }
 
     fn has_news(&self) -> bool {

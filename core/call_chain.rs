@@ -4,6 +4,8 @@
 //!  client ─▶ cart/ann ─[cart/ann]─▶ stock/tea ─[cart/ann, stock/tea]─▶ cart/ann: a cycle
 //! ```
 
+pub mod wait_graph;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -250,12 +252,17 @@ impl CallChain {
 
 /// The error for a call from the last of these actors to the first, where each waits for the next.
 pub fn cycle_error(cycle: &[ActorLabel]) -> CallError {
-    let actors: Vec<String> = cycle.iter().chain(cycle.first()).map(|actor| format!("{actor:?}")).collect();
     runtime_rejection(format!(
         "call cycle {}: each handler waits for the next; the last call was not carried out; make one of these calls \
          outside of a handler, or return the data in a reply",
-        actors.join(" -> ")
+        describe(cycle)
     ))
+}
+
+fn describe(cycle: &[impl AsRef<str>]) -> String {
+    let actors: Vec<_> =
+        cycle.iter().chain(cycle.first()).map(|actor| format!("{:?}", actor.as_ref())).collect();
+    actors.join(" -> ")
 }
 
 #[cfg(test)]

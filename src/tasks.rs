@@ -8,8 +8,12 @@
 mod methods;
 pub(crate) mod myself;
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
 use ractor::ActorProcessingErr;
-use tumen_actors::supervision::Failure;
+use tumen_actors::supervision::{Failure, catch_panic};
 use tumen_actors::tasks::SpawnError;
 
 use crate::error::{Error, Result, sources};
@@ -31,6 +35,20 @@ pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
             Err(Failure { text: sources::own_text(&err), is_runtime_rejection: err.is_passing() })
         }
     }
+}
+
+/// Runs a task, and turns its error or its panic into text.
+pub(crate) async fn catch_failure<T>(task: impl Future<Output = Result<T>>) -> Result<T, String> {
+    let mut task = pin!(task);
+    poll_fn(|cx| match catch_panic(|| task.as_mut().poll(cx)) {
+        Ok(polled) => polled.map_err(|err| sources::with_causes(&err, String::new())),
+        Err(panic) => Poll::Ready(Err(format!("it panicked: {panic}"))),
+    })
+    .await
+}
+
+pub(crate) fn not_started(name: &str, err: &SpawnError) -> Error {
+    Error::runtime_rejection(format!("the task {name:.255} was not started: {err}"))
 }
 
 /// Converts the error of a linked ractor actor.
@@ -88,6 +106,80 @@ macro_rules! task_methods {
             self.spawn_task(name, None, task)
         }
 
+        /// Makes sure that a task runs after this handler, without interrupting one with the same name. Use it for a task
+        /// that works until it finds nothing left to do.
+        ///
+        /// If the name is free, this is [`Self::spawn`]. Otherwise `task` starts when the present task has returned `Ok`,
+        /// because that task may already have decided to exit. Only the last of several such calls is kept. So keep the
+        /// work in the actor's state, and let the task fetch it from there.
+        ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # #[derive(Default)] struct Host { urls: Vec<String> }
+        /// # async fn fetch(url: String) {}
+        /// # #[tumen::child("host")] impl Host {
+        /// fn add(&mut self, cx: &mut ChildContext<Self>, url: String) -> Result<()> {
+        ///     self.urls.push(url);
+        ///     let host = cx.myself();
+        ///     cx.ensure_task("fetch", async move {
+        ///         while let Some(url) = host.take().await? {
+        ///             fetch(url).await;
+        ///         }
+        ///         Ok(())
+        ///     })
+        /// }
+        ///
+        /// fn take(&mut self) -> Option<String> { self.urls.pop() }
+        /// # }
+        /// ```
+        ///
+        /// # Errors
+        /// As [`Self::spawn`].
+        pub fn ensure_task(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+            $(self.$check("a task")?;)?
+            let ensured = self.$($spawner).+.ensure(name, Box::pin(async move { $crate::tasks::outcome(task.await) }));
+            ensured.map_err(|err| $crate::tasks::not_started(name, &err))
+        }
+
+        /// Like [`Self::spawn`], but an error or a panic of the task doesn't crash the actor. Instead, `then` receives the
+        /// task's value or the text of its failure, and casts it to the actor. That cast always finds capacity.
+        ///
+        /// `then` isn't called if the task is cancelled, replaced, or aborted because its actor has stopped. If `then`
+        /// itself fails, the actor crashes.
+        ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # #[derive(Default)] struct Host;
+        /// # async fn download(url: String) -> Result<String> { Ok(url) }
+        /// # #[tumen::child("host")] impl Host {
+        /// fn fetch(&mut self, cx: &mut ChildContext<Self>, url: String) -> Result<()> {
+        ///     cx.spawn_then(&url.clone(), download(url.clone()), move |host, page| host.cast().fetched(url, page))
+        /// }
+        ///
+        /// fn fetched(&mut self, url: String, page: Result<String, String>) { println!("{url}: {page:?}") }
+        /// # }
+        /// ```
+        ///
+        /// # Errors
+        /// As [`Self::spawn`].
+        #[doc(alias("Task.async_nolink", "pipeToSelf"))]
+        pub fn spawn_then<T: Send>(
+            &mut self,
+            name: &str,
+            task: impl Future<Output = Result<T>> + Send + 'static,
+            then: impl FnOnce($crate::Myself<$actor>, Result<T, String>) -> Result<()> + Send + 'static,
+        ) -> Result<()>
+        where
+            $actor: 'static,
+        {
+            let myself = self.myself();
+            self.spawn(name, async move {
+                let result = $crate::tasks::catch_failure(task).await;
+                let tasks = myself.tasks.clone();
+                tasks.with_room(|| then(myself, result)).await?
+            })
+        }
+
         /// Like [`Self::spawn`], for a task that reports its progress. If the task reports no progress within the
         /// watchdog's limit, it fails and the actor restarts. If that happens repeatedly, the health check reports
         /// `work_failing`.
@@ -130,7 +222,7 @@ macro_rules! task_methods {
             $(self.$check("a task")?;)?
             let task = Box::pin(async move { $crate::tasks::outcome(task.await) });
             let spawned = self.$($spawner).+.spawn(name, watchdog, task);
-            spawned.map_err(|err| $crate::Error::runtime_rejection(format!("the task {name:.255} was not started: {err}")))
+            spawned.map_err(|err| $crate::tasks::not_started(name, &err))
         }
 
         /// Returns a reference that a task can use to call this instance of the actor. The reference never reaches a
@@ -156,7 +248,8 @@ macro_rules! task_methods {
             self.$($spawner).+.cancel(name)
         }
 
-        /// Returns whether a task or a linked actor with this name is running or about to start.
+        /// Returns whether a task or a linked actor with this name is running or about to start. A task that is just
+        /// exiting still counts, so use [`Self::ensure_task`] to start a task unless it is running.
         pub fn has_task(&self, name: &str) -> bool {
             self.$($spawner).+.has(name)
         }

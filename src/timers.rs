@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::entities::EntityTimers;
+use tumen_actors::supervision::{ActorLimit, GaugeOwner, LimitGauges};
 use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::CallChain;
 
@@ -19,7 +20,7 @@ pub(crate) mod cron;
 pub(crate) mod log;
 
 /// Maximum number of timers of one actor.
-const TIMERS_MAX: usize = 1024;
+const TIMERS_MAX: usize = ActorLimit::Timers.max();
 
 /// Timers in the order in which they are due.
 pub(crate) struct Timers {
@@ -27,10 +28,14 @@ pub(crate) struct Timers {
     list: Option<Arc<TimerList>>,
     /// Name of the timer whose handler is about to begin.
     fired: Option<Arc<str>>,
+    gauges: LimitGauges,
 }
 
 /// The timers of a worker or a child when a handler began.
-pub(crate) struct Checkpoint(Timers);
+pub(crate) struct Checkpoint {
+    list: Option<Arc<TimerList>>,
+    fired: Option<Arc<str>>,
+}
 
 #[derive(Clone)]
 struct TimerList(Vec<Timer>);
@@ -75,7 +80,16 @@ impl Schedule {
 
 impl Timers {
     pub(crate) const fn new() -> Self {
-        Self { list: None, fired: None }
+        Self::of(None)
+    }
+
+    const fn of(list: Option<Arc<TimerList>>) -> Self {
+        Self { list, fired: None, gauges: LimitGauges::new() }
+    }
+
+    /// Shows the number of timers. Call it after the application has set one.
+    pub(crate) fn set_gauge(&self, owner: impl FnOnce() -> Option<GaugeOwner>) {
+        self.gauges.set(ActorLimit::Timers, self.all().len(), owner);
     }
 
     /// Sets a timer, and replaces one with the same name.
@@ -133,7 +147,7 @@ impl Timers {
 
     /// Returns whether the timer existed.
     pub(crate) fn cancel(&mut self, name: &str) -> bool {
-        self.position(name).map(|at| self.all_mut().remove(at)).is_some()
+        self.position(name).map(|at| self.remove(at)).is_some()
     }
 
     pub(crate) fn next_due(&self) -> Option<Instant> {
@@ -151,7 +165,7 @@ impl Timers {
 
     /// Fires the first timer: returns its handler, message and cause, and sets it again if it repeats.
     pub(crate) fn fire(&mut self) -> Option<(AnyHandler, Bytes, CallChain)> {
-        let mut timer = (!self.all().is_empty()).then(|| self.all_mut().remove(0))?;
+        let mut timer = (!self.all().is_empty()).then(|| self.remove(0))?;
         let fired = (timer.handler, timer.body.clone(), timer.cause.clone());
         self.fired = Some(Arc::clone(&timer.name));
         if let Some(delay) = timer.schedule.next_delay(Some(timer.due.elapsed())) {
@@ -162,13 +176,14 @@ impl Timers {
 
     /// A handler of a worker or a child begins.
     pub(crate) fn checkpoint(&mut self) -> Checkpoint {
-        Checkpoint(Self { list: self.list.clone(), fired: self.fired.take() })
+        Checkpoint { list: self.list.clone(), fired: self.fired.take() }
     }
 
     /// Undoes the changes of a handler that failed. The state of a worker or a child isn't rolled back, so a timer that
     /// sets itself again, or cancels itself, still does.
-    pub(crate) fn roll_back(&mut self, Checkpoint(before): Checkpoint) {
-        let after = Self { list: std::mem::replace(&mut self.list, before.list), fired: None };
+    pub(crate) fn roll_back(&mut self, before: Checkpoint) {
+        let after = Self::of(std::mem::replace(&mut self.list, before.list));
+        self.update_gauge();
         let Some(name) = before.fired else { return };
         self.cancel(&name);
         if let Some(at) = after.position(&name) {
@@ -183,6 +198,17 @@ impl Timers {
     fn insert(&mut self, timer: Timer) {
         let at = self.all().partition_point(|other| other.due <= timer.due);
         self.all_mut().insert(at, timer);
+        self.update_gauge();
+    }
+
+    fn remove(&mut self, at: usize) -> Timer {
+        let timer = self.all_mut().remove(at);
+        self.update_gauge();
+        timer
+    }
+
+    fn update_gauge(&self) {
+        self.gauges.update(ActorLimit::Timers, self.all().len());
     }
 
     fn all(&self) -> &[Timer] {
@@ -197,8 +223,7 @@ impl Timers {
 /// The runtime rolls the timers of entities back, because they outlive an object that panics.
 impl Timers {
     pub(crate) fn from_shared(shared: Option<Arc<dyn EntityTimers>>) -> Self {
-        let list = shared.and_then(|shared| (shared as Arc<dyn Any + Send + Sync>).downcast().ok());
-        Self { list, fired: None }
+        Self::of(shared.and_then(|shared| (shared as Arc<dyn Any + Send + Sync>).downcast().ok()))
     }
 
     pub(crate) fn share(&self) -> Option<Arc<dyn EntityTimers>> {
@@ -230,7 +255,7 @@ impl EntityTimers for TimerList {
     }
 
     fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>> {
-        let mut timers = Timers { list: Some(self), fired: None };
+        let mut timers = Timers::of(Some(self));
         timers.fire();
         timers.share()
     }

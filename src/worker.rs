@@ -8,6 +8,7 @@
 //! [`#[tumen::worker]`](macro@crate::worker) generates them from methods. If you write them by hand, they are plain
 //! serde types and `async fn`s.
 
+mod all_partitions;
 mod any_state;
 pub(crate) mod backup;
 pub(crate) mod context;
@@ -20,9 +21,11 @@ mod replicated;
 mod replies;
 mod state_machine;
 mod unknown;
+pub(crate) mod whole_state;
 pub(crate) mod worker_ref;
 
 pub use crate::stored_state::StoredState;
+pub use all_partitions::CallOfAll;
 pub use backup::Backup;
 pub(crate) use context::Context;
 pub use handle::Handle;

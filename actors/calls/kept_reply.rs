@@ -20,12 +20,13 @@ use tumen_core::supervision::Role;
 
 use super::delivery::Delivery;
 use crate::cluster::LeaseGuard;
+use crate::supervision::ActorLimit;
 use crate::supervision::{KeptCall, SupervisedInstance};
 use crate::task;
 
 /// Maximum number of callers that can wait for one actor's kept replies. This is half the number of messages that a
 /// node may have in flight to one child, so the messages that trigger the replies can still get through.
-pub const KEPT_REPLIES_MAX: usize = 8192;
+pub const KEPT_REPLIES_MAX: usize = ActorLimit::LaterReplies.max();
 
 /// The kept replies of one instance. Dropping it fails their calls.
 #[derive(Debug)]

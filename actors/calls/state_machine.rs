@@ -84,6 +84,12 @@ pub trait StateMachine: Any + Send {
         None
     }
 
+    /// Returns the changes with field names that were applied, but that the state doesn't reflect yet. State snapshots
+    /// contain them after the state.
+    fn pending_changes(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// Offers the replica's table to the machine. A machine that keeps its state in a part of the table returns that
     /// part. The replica then applies the machine's changes to the table directly. The primary's worker is then not a
     /// fork, but a new machine that sees the table as of the end of the log.

@@ -19,7 +19,7 @@ use self::timers::EntityTimers;
 use crate::calls::state_machine::DurableLog;
 use crate::clock::Clock;
 use crate::entities::scope::outgoing::Outgoing;
-use crate::supervision::StopSignal;
+use crate::supervision::{LimitGauges, StopSignal};
 use crate::table::Table;
 use crate::tasks::Spawner;
 use std::sync::Arc;
@@ -59,6 +59,8 @@ pub struct EntityScope {
     pub spawner: Spawner,
     /// The values of the stored state in each index, once a handler has derived them.
     pub index_values: Option<Vec<IndexValues>>,
+    /// Shows how near the stored entity is to its limits.
+    pub gauges: LimitGauges,
 }
 
 impl EntityScope {
@@ -75,6 +77,7 @@ impl EntityScope {
             tasks_signal: self.tasks_signal.clone(),
             spawner: Spawner::default(),
             index_values: None,
+            gauges: LimitGauges::new(),
             ..*self
         }
     }

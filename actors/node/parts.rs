@@ -8,6 +8,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
 use super::arbiter::record::Arbitration;
+use super::capacity_waits::CapacityWaits;
 use super::configuration::cluster_config::ClusterConfig;
 use super::consensus::leader_requests::LeaderRequests;
 use super::consensus::raft_node::CurrentRaftNode;
@@ -70,6 +71,7 @@ pub(crate) struct LocalRuntime {
     pub(crate) router: Router,
     pub(crate) names: Names,
     pub(crate) exchange: Exchange,
+    pub(crate) capacity_waits: Arc<CapacityWaits>,
     pub(crate) entities: EntityKinds,
     pub(crate) progress: watch::Sender<SnapshotProgress>,
     pub(crate) ports: Ports,

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::broadcast;
+use tumen_core::call_chain::ActorLabel;
 use tumen_core::cluster::configuration::reserved_keys;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key, Written};
 use tumen_core::cluster::consensus::lease::Setting;
@@ -33,6 +34,7 @@ use tumen_core::reserved::ConfigKey;
 pub use self::knowledge::Uninformed;
 pub use self::readiness::NotReady;
 use super::arbiter::arbitration;
+use super::capacity_waits::CapacityWait;
 use super::configuration::cluster_config::ConfigFailure;
 use super::configuration::settings::Settings;
 use super::consensus::leader_requests::LeaderRequestError;
@@ -109,6 +111,12 @@ impl Runtime {
     #[inline]
     pub fn router(&self) -> &Router {
         &self.parts.runtime.router
+    }
+
+    /// Registers that the running handler waits for capacity in the queue of `receiver`. Returns `None` outside of a
+    /// handler.
+    pub fn wait_for_capacity(&self, receiver: &ActorLabel) -> Option<Arc<CapacityWait>> {
+        self.parts.runtime.capacity_waits.begin(receiver)
     }
 
     /// Returns the interface for reads from any replica.

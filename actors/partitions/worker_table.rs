@@ -38,6 +38,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
 use crate::overload::queue_budget::QueueLoad;
 use crate::replication::{Inspection, WorkerLog};
+use crate::supervision::Reported;
 use crate::supervision::SupervisedInstance;
 use crate::tasks::TaskGroup;
 
@@ -438,6 +439,11 @@ impl WorkerSlot {
     /// See [`SupervisedInstance::has_work_since`].
     pub(crate) fn has_work_since(&self, time: Duration) -> bool {
         self.workers.iter().any(|worker| worker.supervised.has_work_since(time))
+    }
+
+    /// See [`SupervisedInstance::report_work_since`].
+    pub(crate) fn report_work_since(&self, time: Duration) -> impl Iterator<Item = Reported> {
+        self.workers.iter().filter_map(move |worker| worker.supervised.report_work_since(time))
     }
 
     pub(super) fn hold_calls(&self, holds: bool) {

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -22,6 +22,7 @@ use super::failure::Panic;
 use super::history::{History, Past};
 use super::jobs::Jobs;
 use super::ledger::{Count, KindCount, Ledger};
+use super::limit_gauges::Readings;
 use super::observed::RuntimeActor;
 use super::own_starts::OwnStarts;
 use super::reported::{Reported, ReportedProblems};
@@ -99,6 +100,7 @@ pub(super) struct TrackerRecords {
     /// In start order.
     pub(super) runtime_actors: Mutex<Vec<RuntimeActor>>,
     pub(super) reported: ReportedProblems,
+    pub(super) gauges: Mutex<Vec<Weak<Readings>>>,
     pub(super) injector: OnceLock<Injector>,
     #[cfg(feature = "testing")]
     explorer: OnceLock<Arc<dyn super::Explorer>>,
@@ -131,6 +133,7 @@ impl ActorTracker {
             history: Mutex::default(),
             runtime_actors: Mutex::default(),
             reported: ReportedProblems::default(),
+            gauges: Mutex::default(),
             injector: OnceLock::new(),
             #[cfg(feature = "testing")]
             explorer: OnceLock::new(),

@@ -12,11 +12,13 @@ use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
 use tumen_core::partitions::request::Reply;
-use tumen_core::supervision::{self, ActorName, HandlerKind, Role, Supervision};
+use tumen_core::supervision::{self, ActorName, HandlerKind, Role, Supervision, Trouble};
 
 use super::actor_tracker::ActorTracker;
 use super::ledger::Count;
+use super::limit_gauges::{ActorLimit, LimitGauges};
 use super::part::{Link, Part};
+use super::reported::Reported;
 use super::run::{Interrupted, Run};
 use super::stop_signal::StopSignal;
 use super::work::{WorkOutcome, WorkRun};
@@ -38,6 +40,7 @@ struct Registration {
     backlog: Arc<Backlog>,
     /// Number of callers that wait for a later reply.
     kept_calls: AtomicUsize,
+    gauges: LimitGauges,
 }
 
 /// Counts a caller that waits for a later reply, until it is dropped.
@@ -142,6 +145,7 @@ impl SupervisedInstance {
             signal,
             backlog: Arc::default(),
             kept_calls: AtomicUsize::new(0),
+            gauges: LimitGauges::new(),
         }))
     }
 
@@ -276,17 +280,36 @@ impl SupervisedInstance {
 
     /// Notes that a caller waits for a later reply.
     pub(crate) fn keep_call(&self) -> KeptCall {
-        self.0.kept_calls.fetch_add(1, Ordering::Relaxed);
+        let kept = self.0.kept_calls.fetch_add(1, Ordering::Relaxed) + 1;
+        let owner = || Some((self.actor_tracker().clone(), self.actor().clone()));
+        self.0.gauges.set(ActorLimit::LaterReplies, kept, owner);
         KeptCall(self.clone())
     }
 
     /// Returns whether a caller waits for a later reply, or a handler has been running for this time.
     pub(crate) fn has_work_since(&self, time: Duration) -> bool {
-        let is_long = |it: Handling| {
-            matches!(it.activity, HandlerKind::Message(_) | HandlerKind::Timer) && it.age >= time
+        self.0.kept_calls.load(Ordering::Relaxed) > 0 || self.handler_since(time).is_some()
+    }
+
+    /// Lists the work that [`Self::has_work_since`] finds as the reason why a move waits.
+    pub(crate) fn report_work_since(&self, time: Duration) -> Option<Reported> {
+        let (actor, detail) = match self.handler_since(time) {
+            Some(it) => {
+                let detail = format!("{} is running", self.actor_tracker().describe(it.activity));
+                (self.instance().name_of(it.entity.as_ref()), detail)
+            }
+            None if self.has_work_since(time) => {
+                (self.actor().clone(), "a caller waits for its later reply".into())
+            }
+            None => return None,
         };
-        self.0.kept_calls.load(Ordering::Relaxed) > 0
-            || self.instance().handling(Instant::now()).is_some_and(is_long)
+        Some(self.actor_tracker().report(actor, Trouble::DelaysMove, detail))
+    }
+
+    fn handler_since(&self, time: Duration) -> Option<Handling> {
+        let handling = self.instance().handling(Instant::now())?;
+        let is_handler = matches!(handling.activity, HandlerKind::Message(_) | HandlerKind::Timer);
+        (is_handler && handling.age >= time).then_some(handling)
     }
 
     /// Returns whether messages wait in its mailbox.
@@ -353,7 +376,8 @@ impl fmt::Debug for SupervisedInstance {
 
 impl Drop for KeptCall {
     fn drop(&mut self) {
-        self.0.0.kept_calls.fetch_sub(1, Ordering::Relaxed);
+        let Registration { kept_calls, gauges, .. } = &*self.0.0;
+        gauges.update(ActorLimit::LaterReplies, kept_calls.fetch_sub(1, Ordering::Relaxed) - 1);
     }
 }
 
@@ -445,6 +469,11 @@ impl Instance {
 
     pub(super) fn mailbox_len(&self) -> Option<usize> {
         self.mailbox.get().map(|len| len().saturating_add(self.task_messages.load(Ordering::Relaxed)))
+    }
+
+    /// Length of the mailbox without the messages of tasks, which have their own limit.
+    pub(super) fn own_mailbox_len(&self) -> usize {
+        self.mailbox.get().map_or(0, |len| len())
     }
 
     pub(super) fn is_busy(&self) -> bool {

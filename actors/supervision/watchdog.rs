@@ -126,6 +126,7 @@ fn log_case(
     match problem {
         Trouble::Blocking => tracing::warn!(%actor, detail, for_ms, actors, "actor blocks its thread"),
         Trouble::Stuck => tracing::warn!(%actor, detail, for_ms, actors, "actor is stuck"),
+        Trouble::DelaysMove => tracing::info!(%actor, detail, actors, "actor delays a rebalance"),
         Trouble::GivenUp | Trouble::LacksKind | Trouble::CrashesNode => {
             tracing::error!(%actor, detail, actors, "actor {problem}");
         }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{StateAndSignals, Tasks};
-use crate::supervision::StopSignal;
+use super::{MoveDelay, StateAndSignals, Tasks};
+use crate::supervision::{Reported, StopSignal};
 use crate::task;
 
 #[derive(Debug, Default)]
@@ -54,13 +54,14 @@ impl TaskGroup {
         task::join_all(entries.into_iter().map(|entry| entry.finish(spent))).await;
     }
 
-    /// See [`Tasks::have_work`].
-    pub(crate) fn have_work(&self) -> bool {
-        self.entries
-            .lock()
-            .iter()
-            .filter_map(|entry| entry.tasks.upgrade().map(Tasks))
-            .any(|it| it.have_work())
+    /// Returns the strongest of the reasons in [`Tasks::move_delay`].
+    pub(crate) fn move_delay(&self) -> Option<MoveDelay> {
+        self.all().iter().filter_map(Tasks::move_delay).max()
+    }
+
+    /// See [`Tasks::report_move_delay`].
+    pub(crate) fn report_move_delays(&self) -> Vec<Reported> {
+        self.all().iter().filter_map(Tasks::report_move_delay).collect()
     }
 
     /// See [`Tasks::close`].

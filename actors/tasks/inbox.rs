@@ -16,17 +16,19 @@ use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
 use crate::overload::queue_budget::{PAGE, QueueBudget, QueueStep, queued_size};
-use crate::supervision::SupervisedInstance;
+use crate::supervision::{ActorLimit, SupervisedInstance};
 use crate::{call_chain, maintenance_timer, task};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
-const INBOX_LEN_MAX: usize = 4096;
+const INBOX_LEN_MAX: usize = ActorLimit::TaskMessages.max();
 /// The inbox also counts as full once the waiting messages have this many bytes.
 const INBOX_BYTES_MAX: usize = 32 << 20;
 
 tokio::task_local! {
     /// Shows whether the owner has cancelled the running task or linked actor. Its future is dropped only later.
     pub(super) static SENDER: AbortHandle;
+    /// Set while a task sends the message for which it has waited.
+    static HAS_WAITED: ();
 }
 
 #[derive(Default)]
@@ -138,6 +140,16 @@ impl Tasks {
         self.check_caller()
     }
 
+    /// Waits until the inbox has capacity, and calls `send`. Its casts are accepted even if another thread has taken
+    /// that capacity.
+    ///
+    /// # Errors
+    /// As [`Self::wait_for_room`].
+    pub async fn with_room<T>(&self, send: impl FnOnce() -> T) -> Result<T, CallError> {
+        self.wait_for_room().await?;
+        Ok(HAS_WAITED.sync_scope((), send))
+    }
+
     fn check_caller(&self) -> Result<(), CallError> {
         let state = self.0.state.lock();
         if state.is_closed {
@@ -154,7 +166,7 @@ impl Tasks {
             if state.is_closed {
                 return Err(owner_ended());
             }
-            if !state.inbox.has_capacity() {
+            if !state.inbox.has_capacity() && HAS_WAITED.try_get().is_err() {
                 return Err(CallError::Overloaded);
             }
             state.inbox.set_bytes(state.inbox.waiting_bytes + sent.size());
@@ -268,6 +280,10 @@ impl Inbox {
 
     pub(super) fn is_ready(&self) -> bool {
         self.stage == Stage::Open && !self.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -1,13 +1,14 @@
 //! Starts each *member*, which is a linked task or actor, and passes its failure to the owner. For a linked actor, a
 //! task waits for it to exit.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, BoxFuture};
+use futures_util::future::{AbortHandle, Abortable};
 use tokio::time::Instant;
 use tumen_core::supervision::{ActorName, HandlerKind, SUCCEEDED_AFTER, Work};
 
+use super::follow_up::{FollowUp, TaskFuture};
 use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::linked_streams::stream_of_task;
@@ -16,8 +17,6 @@ use crate::call_chain::as_part_of;
 use crate::supervision::{ActorTracker, Count, Failure, Interrupted, Part, StopSignal, WorkOutcome, WorkRun};
 use crate::task;
 
-/// A task of this age counts as one that never finishes.
-const ENDLESS_FROM: Duration = Duration::from_secs(300);
 /// Age from which the return of a task is logged.
 const LONG_LIVED_FROM: Duration = Duration::from_secs(60);
 /// Beginning of the names of tumen's own tasks, such as monitors.
@@ -26,20 +25,28 @@ const OWN_PREFIX: &str = "tumen.";
 /// The work of a member.
 pub(super) enum Job {
     /// The last field is [`Work::Schedule`] if the task carries out a scheduled run, and otherwise [`Work::Task`].
-    Task(BoxFuture<'static, Result<(), Failure>>, Option<Watchdog>, Work),
+    Task(TaskFuture, Option<Watchdog>, Work),
     Actor(ActorKeeper),
 }
 
 /// A running task or actor. Dropping this aborts it.
 pub(super) struct Member {
     id: u64,
-    /// Until this time, no optional move interrupts it.
-    spared_until: Option<Instant>,
+    pub(super) origin: Origin,
     handle: Handle,
 }
 
+/// What has started a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The owner's start, or tumen itself. Linked actors count too, because they never finish.
+    Start,
+    Handler,
+    Schedule,
+}
+
 enum Handle {
-    Task(AbortHandle),
+    Task(AbortHandle, Weak<FollowUp>),
     Actor(KillOnDrop),
 }
 
@@ -67,13 +74,18 @@ impl Tasks {
         match job {
             Job::Task(future, watchdog, work) => {
                 let (abort, registration) = AbortHandle::new_pair();
-                let Some(alive) = self.add(name, Handle::Task(abort.clone())) else { return };
+                let follow_up = Arc::new(FollowUp::default());
+                let handle = Handle::Task(abort.clone(), Arc::downgrade(&follow_up));
+                let origin = match work {
+                    _ if name.starts_with(OWN_PREFIX) => Origin::Start,
+                    Work::Schedule => Origin::Schedule,
+                    _ => Origin::Handler,
+                };
+                let Some(alive) = self.add(name, origin, handle) else { return };
                 task::spawn(async move {
-                    let run = as_part_of(
-                        owner.label.clone(),
-                        owner.fence,
-                        alive.run_task(owner, future, watchdog, work),
-                    );
+                    let (label, fence) = (owner.label.clone(), owner.fence);
+                    let run =
+                        as_part_of(label, fence, alive.run_all(owner, future, watchdog, work, follow_up));
                     let run = Abortable::new(run, registration);
                     if let Ok(Err(reason)) = SENDER.scope(abort, run).await {
                         alive.report("task", Err(reason));
@@ -81,7 +93,7 @@ impl Tasks {
                 });
             }
             Job::Actor(ActorKeeper { actor, ended, is_owner }) => {
-                let Some(alive) = self.add(name, Handle::Actor(actor)) else { return };
+                let Some(alive) = self.add(name, Origin::Start, Handle::Actor(actor)) else { return };
                 task::spawn(async move {
                     let exit = ended.await;
                     if exit.is_err() || is_owner {
@@ -98,23 +110,25 @@ impl Tasks {
         work: Work,
         name: &str,
         watchdog: Option<Watchdog>,
-        task: BoxFuture<'static, Result<(), Failure>>,
+        task: TaskFuture,
     ) {
         self.start(name.into(), Job::Task(task, watchdog, work));
     }
 
-    /// Called once the owner has started. The next instance would start the same tasks again, so no move waits for
-    /// them.
-    pub(crate) fn handle_owner_started(&self) {
-        self.0.state.lock().members.values_mut().for_each(|member| member.spared_until = None);
-    }
-
-    /// Returns whether a stop would abort a stream, or a task that may finish on its own.
-    pub(crate) fn have_work(&self) -> bool {
-        let now = Instant::now();
-        let state = self.0.state.lock();
-        state.streams.iter().any(|stream| stream.is_open())
-            || state.members.values().any(|member| member.spared_until.is_some_and(|until| now < until))
+    /// Starts a task, or runs it after the one that has this name. A linked actor with this name stays.
+    pub(super) fn ensure(&self, name: Arc<str>, future: TaskFuture) {
+        let present = self.0.state.lock().members.get(&name).map(|member| match &member.handle {
+            Handle::Task(_, follow_up) => Some(Weak::clone(follow_up)),
+            Handle::Actor(_) => None,
+        });
+        let queued = match present {
+            Some(None) => return,
+            Some(Some(follow_up)) if let Some(follow_up) = follow_up.upgrade() => follow_up.set(future),
+            _ => Err(future),
+        };
+        if let Err(future) = queued {
+            self.start(name, Job::Task(future, None, Work::Task));
+        }
     }
 
     /// Aborts the tasks, runs the owner's stop hook, and gracefully stops the linked actors.
@@ -123,14 +137,14 @@ impl Tasks {
         hook.await;
         let stop = |member: &Member| match &member.handle {
             Handle::Actor(actor) => Some(actor.stop()),
-            Handle::Task(_) => None,
+            Handle::Task(..) => None,
         };
         let stops: Vec<_> = self.0.state.lock().members.values().filter_map(stop).collect();
         task::join_all(stops).await;
         self.wait_for_aborted().await;
     }
 
-    fn add(&self, name: Arc<str>, handle: Handle) -> Option<Alive> {
+    fn add(&self, name: Arc<str>, origin: Origin, handle: Handle) -> Option<Alive> {
         self.update(|state| {
             if state.is_closed {
                 return None;
@@ -141,19 +155,35 @@ impl Tasks {
 
             state.alive += 1;
             state.last_id += 1;
-            let may_end = matches!(handle, Handle::Task(_)) && !name.starts_with(OWN_PREFIX);
-            let spared_until = may_end.then(|| Instant::now() + ENDLESS_FROM);
-            state.members.insert(Arc::clone(&name), Member { id: state.last_id, spared_until, handle });
+            state.members.insert(Arc::clone(&name), Member { id: state.last_id, origin, handle });
             Some(Alive { tasks: self.clone(), name, id: state.last_id })
         })
     }
 }
 
 impl Alive {
+    async fn run_all(
+        &self,
+        owner: Owner,
+        future: TaskFuture,
+        mut watchdog: Option<Watchdog>,
+        work: Work,
+        follow_up: Arc<FollowUp>,
+    ) -> Result<(), Interrupted> {
+        let mut next = Some((owner, future));
+        while let Some((owner, future)) = next {
+            self.run_task(owner, future, watchdog.take(), work).await?;
+            // A running task doesn't hold its owner, whose registration would otherwise outlive it.
+            let owner = self.tasks.0.state.lock().owner.clone();
+            next = owner.zip(follow_up.take_or_close());
+        }
+        Ok(())
+    }
+
     async fn run_task(
         &self,
         owner: Owner,
-        mut future: BoxFuture<'static, Result<(), Failure>>,
+        mut future: TaskFuture,
         watchdog: Option<Watchdog>,
         work: Work,
     ) -> Result<(), Interrupted> {
@@ -218,7 +248,7 @@ impl Alive {
     /// Returns whether the start of a child has spawned this task. Such a task usually runs for as long as its owner.
     fn is_of_start(&self) -> bool {
         let state = self.tasks.0.state.lock();
-        state.members.get(&self.name).is_some_and(|member| member.spared_until.is_none())
+        state.members.get(&self.name).is_some_and(|member| member.origin == Origin::Start)
     }
 
     /// Makes the owner exit, unless it has cancelled this member or is stopping anyway. A stream's task aborts only its
@@ -332,7 +362,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        if let Handle::Task(task) = &self.handle {
+        if let Handle::Task(task, _) = &self.handle {
             task.abort();
         }
     }

@@ -3,19 +3,19 @@
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, OnceLock};
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr};
 use tumen_core::SortedMap;
 use tumen_core::supervision::Work;
 
+use super::follow_up::TaskFuture;
 use super::members::Job;
 use super::{LinkedActor, Owner, SpawnError, Tasks, Watchdog};
 use crate::call_chain;
-use crate::supervision::{Failure, catch_panic};
+use crate::supervision::{ActorLimit, Failure, catch_panic};
 
 /// Number of tasks and linked actors of one owner.
-const MEMBERS_MAX: usize = 1024;
+const MEMBERS_MAX: usize = ActorLimit::Tasks.max();
 /// Length of a task's name, in bytes.
 const NAME_LEN_MAX: usize = 255;
 
@@ -24,8 +24,21 @@ const NAME_LEN_MAX: usize = 255;
 pub struct Spawner {
     /// Most entities never need it.
     tasks: OnceLock<Tasks>,
-    /// `None` cancels the task with that name. The lock is needed only because contexts are `Sync`.
-    staged: Mutex<SortedMap<Arc<str>, Option<Job>>>,
+    /// The lock is needed only because contexts are `Sync`.
+    staged: Mutex<SortedMap<Arc<str>, Staged>>,
+}
+
+/// What happens to the task with some name once the handler has succeeded.
+enum Staged {
+    Cancel,
+    Replace(Job),
+    Ensure(TaskFuture),
+}
+
+impl Staged {
+    const fn starts(&self) -> bool {
+        !matches!(self, Self::Cancel)
+    }
 }
 
 // A panic terminates the instance together with its tasks.
@@ -46,15 +59,26 @@ impl Spawner {
         &mut self,
         name: &str,
         watchdog: Option<Watchdog>,
-        task: BoxFuture<'static, Result<(), Failure>>,
+        task: TaskFuture,
     ) -> Result<(), SpawnError> {
         self.check_capacity(name)?;
-        let task = call_chain::caused_by(
-            &call_chain::cause(),
-            name,
-            call_chain::nested::inheriting_key_lifetime(task),
-        );
-        self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog, Work::Task)));
+        let job = Job::Task(continuing_the_handler(name, task), watchdog, Work::Task);
+        self.staged.get_mut().insert(name.into(), Staged::Replace(job));
+        Ok(())
+    }
+
+    /// As [`Self::spawn`], but a task with the same name keeps running, and `task` follows it.
+    ///
+    /// # Errors
+    /// As [`Self::spawn`].
+    pub fn ensure(&mut self, name: &str, task: TaskFuture) -> Result<(), SpawnError> {
+        match self.staged.get_mut().get(name) {
+            Some(Staged::Cancel) => return self.spawn(name, None, task),
+            // That task begins after this handler, so it misses nothing.
+            Some(Staged::Replace(_)) => return Ok(()),
+            Some(Staged::Ensure(_)) | None => self.check_capacity(name)?,
+        }
+        self.staged.get_mut().insert(name.into(), Staged::Ensure(continuing_the_handler(name, task)));
         Ok(())
     }
 
@@ -76,7 +100,7 @@ impl Spawner {
         self.check_capacity(name)?;
         let owner = self.tasks().0.state.lock().owner.clone().ok_or(SpawnError::OwnerEnded)?;
         let linked = LinkedActor::start(owner, name, registry_name, actor, arguments, read_error).await?;
-        self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
+        self.staged.get_mut().insert(name.into(), Staged::Replace(Job::Actor(linked.keeper(is_owner))));
         Ok(linked)
     }
 
@@ -84,7 +108,7 @@ impl Spawner {
     pub fn cancel(&mut self, name: &str) -> bool {
         let exists = self.has(name);
         if exists {
-            self.staged.get_mut().insert(name.into(), None);
+            self.staged.get_mut().insert(name.into(), Staged::Cancel);
         }
         exists
     }
@@ -113,18 +137,21 @@ impl Spawner {
         let staged = std::mem::take(self.staged.get_mut());
         let tasks = self.tasks();
         // Abort all of them first, so that no new task runs concurrently with one of them.
-        tasks.update(|state| staged.keys().for_each(|name| drop(state.members.remove(name))));
-        for (name, job) in staged {
-            if let Some(job) = job {
-                drop(catch_panic(|| tasks.start(name, job)));
-            }
+        let aborted = staged.iter().filter(|(_, change)| !matches!(change, Staged::Ensure(_)));
+        tasks.update(|state| aborted.for_each(|(name, _)| drop(state.members.remove(name))));
+        for (name, change) in staged {
+            drop(catch_panic(|| match change {
+                Staged::Cancel => {}
+                Staged::Replace(job) => tasks.start(name, job),
+                Staged::Ensure(task) => tasks.ensure(name, task),
+            }));
         }
     }
 
     /// Returns whether a task or an actor with this name runs, or is about to.
     pub fn has(&self, name: &str) -> bool {
         let runs = || self.used().is_some_and(|tasks| tasks.0.state.lock().members.contains_key(name));
-        self.staged.lock().get(name).map_or_else(runs, Option::is_some)
+        self.staged.lock().get(name).map_or_else(runs, Staged::starts)
     }
 
     /// The tasks of the instance.
@@ -153,7 +180,7 @@ impl Spawner {
         let staged = self.staged.lock();
         let members = &self.tasks().0.state.lock().members;
         let ending = staged.keys().filter(|name| members.contains_key(*name)).count();
-        if members.len() - ending + staged.values().flatten().count() >= MEMBERS_MAX {
+        if members.len() - ending + staged.values().filter(|it| it.starts()).count() >= MEMBERS_MAX {
             return Err(SpawnError::TooMany(MEMBERS_MAX));
         }
         Ok(())
@@ -169,4 +196,9 @@ impl Drop for Spawner {
             tasks.end();
         }
     }
+}
+
+/// Gives a task the cause and the key lifetime of the handler that spawns it.
+fn continuing_the_handler(name: &str, task: TaskFuture) -> TaskFuture {
+    call_chain::caused_by(&call_chain::cause(), name, call_chain::nested::inheriting_key_lifetime(task))
 }

@@ -86,7 +86,10 @@ impl Supervision {
     /// or by `rebalance_children_after`.
     ///
     /// The children still move off a node that stops or is drained, and each set of shards is still spread
-    /// evenly. Workers and entities ignore this setting.
+    /// evenly.
+    ///
+    /// Workers and entities move with their partition. For them, this setting makes a rebalance wait for as long as
+    /// the actor has a task, instead of asking the task to stop. Tasks that a worker's `on_start` spawned don't count.
     #[must_use]
     pub const fn never_rebalanced(mut self) -> Self {
         self.is_rebalanced = false;

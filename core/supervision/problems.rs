@@ -136,7 +136,8 @@ impl ProblemReport {
             seconds: kinds.iter().map(|it| it.oldest.age.as_secs()).max().unwrap_or(0),
             details: describe_kinds(kinds),
         };
-        self.kinds.chunk_by(|one, next| one.trouble == next.trouble).map(reason).collect()
+        let problems = self.kinds.chunk_by(|one, next| one.trouble == next.trouble);
+        problems.filter(|kinds| kinds[0].trouble != Trouble::DelaysMove).map(reason).collect()
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn context_name(parameter: &FnArg) -> Option<&Ident> {
     if ty == "Context" || ty == "ChildContext" || ty == "EntityContext" { Some(&name.ident) } else { None }
 }
 
-/// Widens the block of each `context.spawn(name, async { .. })`. The type of any other async block is unknown here.
+/// Widens the block of each `context.spawn(name, async { .. })` and its variants. The type of any other async block is unknown here.
 fn widen_tasks(body: &mut Block, context: &Ident) {
     SpawnedTasks { context, is_shadowed: false }.visit_block_mut(body);
 }
@@ -54,7 +54,7 @@ struct SpawnedTasks<'a> {
 impl VisitMut for SpawnedTasks<'_> {
     fn visit_expr_method_call_mut(&mut self, call: &mut ExprMethodCall) {
         if !self.is_shadowed
-            && call.method == "spawn"
+            && ["spawn", "ensure_task", "spawn_then"].iter().any(|name| call.method == name)
             && matches!(&*call.receiver, Expr::Path(receiver) if receiver.path.is_ident(self.context))
             && let Some(Expr::Async(task)) = call.args.iter_mut().nth(1)
         {

@@ -25,7 +25,9 @@ macro_rules! timer_methods {
             $actor: $handles<M>,
         {
             $(self.$check("a timer")?;)?
-            self.timers.set(name, Schedule::After(delay), message, $module::context::handler_of::<$actor, M>())
+            self.timers.set(name, Schedule::After(delay), message, $module::context::handler_of::<$actor, M>())?;
+            self.timers.set_gauge(|| self.gauge_owner());
+            Ok(())
         }
 
         /// Like [`Self::after`], but delivers the message to this actor repeatedly, at an interval. Several missed
@@ -38,7 +40,9 @@ macro_rules! timer_methods {
             $actor: $handles<M>,
         {
             $(self.$check("a timer")?;)?
-            self.timers.set(name, Schedule::Every(period), message, $module::context::handler_of::<$actor, M>())
+            self.timers.set(name, Schedule::Every(period), message, $module::context::handler_of::<$actor, M>())?;
+            self.timers.set_gauge(|| self.gauge_owner());
+            Ok(())
         }
     };
 }
@@ -98,6 +102,7 @@ impl<C> ChildContext<C> {
             message,
             names::context::handler_of::<C, M>(),
         )?;
+        self.timers.set_gauge(|| self.gauge_owner());
         schedule.log(self.node_handle().schedule_log(), &self.name().to_string(), name, expression);
         Ok(())
     }

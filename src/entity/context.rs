@@ -233,6 +233,11 @@ impl<E: Entity> EntityContext<E> {
 /// # Tasks
 impl<E: Entity> EntityContext<E> {
     task_methods!(E, scope.spawner, check_not_deleted);
+
+    pub(crate) fn gauge_owner(&self) -> Option<tumen_actors::supervision::GaugeOwner> {
+        let actor_tracker = self.node_handle().runtime().lease_guard().actor_tracker();
+        Some((actor_tracker.clone(), tumen_core::supervision::ActorName::entity(&self.scope.id)))
+    }
 }
 
 impl<E> fmt::Debug for EntityContext<E> {

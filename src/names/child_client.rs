@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
-use tumen_actors::names::{ChildRoute, LocalChild, LocalChildCall, Recipient};
+use tumen_actors::names::{ChildRoute, LocalChild, LocalChildCall, NameFailure, Recipient};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::usage::KeyBytes;
 use tumen_core::names::children::shards::Target;
@@ -354,7 +354,8 @@ async fn recover(
 ) -> Result<ReplyBody> {
     let deadline = call.deadline();
     let result = node.name_client().recover_local(call, error, name, &message, options).await;
-    let (Err(Error::NotFound(_)), Some(child)) = (&result, &address.on_demand) else { return result };
+    let is_unhandled = matches!(result, Err(Error::NotFound(_) | Error::Name(NameFailure::Overtaken(_))));
+    let Some(child) = address.on_demand.as_ref().filter(|_| is_unhandled) else { return result };
 
     let within = deadline.within().saturating_sub(deadline.elapsed());
     child.call(node, Ok(message), CallOptions { within, ..options }).await

@@ -227,6 +227,10 @@ impl<C> ChildContext<C> {
         Some(&self.info.handover_state).filter(|handover_state| !handover_state.is_empty())
     }
 
+    pub(crate) fn gauge_owner(&self) -> Option<tumen_actors::supervision::GaugeOwner> {
+        self.spawner.tasks().gauge_owner()
+    }
+
     /// Prepares for a handler whose reply has this type. Returns the state of the timers before it.
     #[inline]
     fn begin_handler(&mut self, reply: fn() -> TypeId, encoding: Encoding) -> Checkpoint {

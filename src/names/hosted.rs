@@ -321,7 +321,7 @@ impl<M: Message> RemoteRef<M> {
     pub async fn cast_within(&self, node: &Node, message: M, within: Duration) -> Result<()> {
         let EncodedMessage { id, body, .. } = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
-        wait_for_room(within, || self.cast_encoded(node, id, body.clone())).await
+        wait_for_room(within, || self.cast_encoded(node, id, body.clone()), || None).await
     }
 
     pub(crate) fn cast_encoded(&self, node: &Node, id: MessageId, body: Bytes) -> Result<()> {

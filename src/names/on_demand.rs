@@ -64,6 +64,8 @@ impl OnDemand {
                     Err(Error::NotFound(_)) => {
                         self.start_within(node, PAUSE.after(starts), time_left()).await?;
                     }
+                    // The previous instance has returned the call unhandled. Calls on demand have no order to keep.
+                    Err(Error::Name(NameFailure::Overtaken(_))) if !time_left().is_zero() => continue,
                     other => return other,
                 }
                 starts += 1;

@@ -7,8 +7,10 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
+use tumen_actors::supervision::ActorLimit;
 #[cfg(feature = "testing")]
 use tumen_actors::supervision::Loss;
+use tumen_actors::tasks::Tasks;
 use tumen_core::encoding;
 use tumen_core::names::children::saved::Saved;
 use tumen_core::names::registry::directory::{Refused, VALUE_LEN_MAX};
@@ -27,6 +29,7 @@ pub struct SavedState {
     number: FencingToken,
     holder: ActorAddress,
     saves: Arc<AtomicU64>,
+    tasks: Tasks,
 }
 
 /// # Saved state
@@ -79,6 +82,7 @@ impl<C> ChildContext<C> {
             number: self.info.number,
             holder: ActorAddress { node: self.info.node.clone(), actor: self.info.actor },
             saves: Arc::clone(&self.saves),
+            tasks: self.info.tasks.clone(),
         }
     }
 }
@@ -124,6 +128,7 @@ impl SavedState {
             )));
         }
         self.node.partition_client().check_not_restoring()?;
+        self.tasks.set_gauge(ActorLimit::SavedState, state.len());
 
         let names = self.node.names();
 

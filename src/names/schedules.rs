@@ -20,6 +20,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tumen_actors::calls::body::Input;
+use tumen_actors::supervision::ActorLimit;
 use tumen_actors::{call_chain, task};
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
@@ -166,6 +167,7 @@ impl<C> ChildContext<C> {
             self.schedules.activate().board.remove(name);
             self.start_driver();
         }
+        self.set_schedule_gauge();
         was_set
     }
 
@@ -203,8 +205,14 @@ impl<C> ChildContext<C> {
 
         active.messages.extend(message.map(|message| (name.to_owned(), message)));
         active.board.set(name, times);
+        self.set_schedule_gauge();
         self.start_driver();
         Ok(())
+    }
+
+    fn set_schedule_gauge(&self) {
+        let count = self.schedules.active.as_ref().map_or(0, |active| active.messages.len());
+        self.info.tasks.set_gauge(ActorLimit::Schedules, count);
     }
 
     /// The child has started, so its runs may begin.

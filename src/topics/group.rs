@@ -267,7 +267,11 @@ impl<M: Message> Group<M> {
         for member in self.node.exchange().open()?.members(&self.name) {
             let member = RemoteRef::<M>::of(member);
             let body = &body;
-            casts.push(wait_for_room(within, move || member.cast_encoded(&self.node, id, body.clone())));
+            casts.push(wait_for_room(
+                within,
+                move || member.cast_encoded(&self.node, id, body.clone()),
+                || None,
+            ));
         }
         let results = task::join_all(casts).await;
         let sent = results.iter().filter(|result| result.is_ok()).count();

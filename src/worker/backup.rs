@@ -18,9 +18,9 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Row;
 
 use super::context::Context;
-use super::kv;
 use super::replicated::Replicated;
 use super::unknown::UnknownData;
+use super::{kv, whole_state};
 use crate::error::Error;
 use crate::message::backup::{
     Part, Parts, ReadParts, UNKNOWN_FIELDS, WriteParts, decode_backup, encode_backup,
@@ -29,11 +29,18 @@ use crate::message::store;
 use crate::message::{EncodeError, check_key};
 use crate::stored_state::Reading;
 
-/// A replicated worker whose state `tumen backup` can write to files. Register it with
-/// `.replicated::<Carts>(|w| w.handles::<Add>().backs_up())`.
+/// A replicated worker whose backup can be restored into a cluster with a different number of partitions. Register it
+/// with `.replicated::<Carts>(|w| w.backs_up())`. The backup then contains the state in parts, and each part goes to the
+/// partition of its key.
 ///
-/// A backup can be restored into a cluster with a different number of partitions. It therefore contains the state in parts,
-/// and each part goes to the partition of its key in that cluster.
+/// Without this trait, a backup contains each partition's whole state, with these limits:
+///
+/// - The restore needs the same number of partitions, and the same partitioner.
+/// - `--overwrite` replaces a partition's whole state, and keeps the worker's idempotency keys. `--replace` rolls those
+///   back too.
+/// - The check before a restore reads only states of up to 128 KiB for certain. Of a larger one, it may check only the
+///   `STATE_VERSION`.
+/// - A state that `tumen salvage` has saved can't be restored.
 ///
 /// ```
 /// # use std::collections::BTreeMap;
@@ -98,12 +105,51 @@ pub trait Backup: Replicated {
     }
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
-pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
+/// How the state of `W` becomes parts. Both formats restore the parts of either, because a deploy may add or remove
+/// [`Backup`].
+pub(super) trait Format<W: Replicated>: 'static {
+    fn read(worker: &W, unknown: &UnknownData, body: Bytes, encoding: Encoding) -> Reply;
+
+    fn commit_part(worker: &mut W, change: W::Change, cx: &mut Context<W>) -> crate::Result<()> {
+        cx.commit(worker, change)
+    }
+
+    fn values_table(_: &W) -> Option<&Table> {
+        None
+    }
+}
+
+/// One part for each key.
+pub(super) struct Keyed;
+
+/// See [`whole_state`].
+pub(super) struct Whole;
+
+impl<W: Backup> Format<W> for Keyed {
+    fn read(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
+        read_parts(worker, unknown, &body)
+    }
+
+    fn commit_part(worker: &mut W, change: W::Change, cx: &mut Context<W>) -> crate::Result<()> {
+        worker.commit_part(change, cx)
+    }
+
+    fn values_table(worker: &W) -> Option<&Table> {
+        worker.values_table()
+    }
+}
+
+impl<W: Replicated> Format<W> for Whole {
+    fn read(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
+        whole_state::read_pieces(worker, unknown, &body)
+    }
+}
+
+fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: &[u8]) -> Reply {
     let rejected =
         |err: String| CallError::Rejected(format!("{} cannot be backed up: {err}", W::KIND).into());
-    let ReadParts { after, len_max, accepts_gaps } =
-        decode_backup(&body).map_err(|err| rejected(err.to_string()))?;
+    let ReadParts { after, len_max, accepts_gaps, .. } =
+        decode_backup(body).map_err(|err| rejected(err.to_string()))?;
     if let Some(table) = worker.values_table() {
         let page = read_values(table, &after, len_max as usize)?;
         return match page.missing.first() {
@@ -181,14 +227,14 @@ pub(super) fn is_reset(changes: &[Change]) -> bool {
 }
 
 /// Handles a [`Clear`], which the worker slot has checked.
-pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8]) -> Reply {
+pub(super) fn clear<W: Replicated, F: Format<W>>(worker: &mut W, cx: &mut Context<W>, body: &[u8]) -> Reply {
     let malformed =
         || CallError::Rejected(format!("the data of {} cannot be deleted; nothing changed", W::KIND).into());
     let Clear { after, .. } = Clear::decode(body).ok_or_else(malformed)?;
-    let Some(table) = worker.values_table() else {
+    let Some(table) = F::values_table(worker) else {
         let reset = || {
             *worker = W::default();
-            cx.unknown = UnknownData::NONE;
+            cx.unknown = UnknownData::none();
             cx.outside_changes.handle_applied(worker);
         };
         let changes = cx.changes.as_mut().ok_or_else(malformed)?;
@@ -204,7 +250,7 @@ pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8])
     Ok(rows.last().map(|row| Bytes::copy_from_slice(row.key())).unwrap_or_default())
 }
 
-pub(super) fn write_parts<'a, W: Backup>(
+pub(super) fn write_parts<'a, W: Replicated, F: Format<W>>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
     input: Input<'a>,
@@ -213,11 +259,17 @@ pub(super) fn write_parts<'a, W: Backup>(
     let body = input.into_bytes();
     Box::pin(async move {
         let WriteParts { changes, drops_unknown_fields } = decode_backup(&body).map_err(unreadable::<W>)?;
+        if changes.iter().all(|change| whole_state::is_piece(change)) {
+            let committed =
+                changes.into_iter().try_for_each(|piece| whole_state::commit_piece(worker, cx, piece));
+            return committed.map(|()| Bytes::new()).map_err(Error::into_call_error);
+        }
+
         // All changes are decoded before the first one is committed.
         let changes = changes.iter().map(|change| read_change::<W>(change, drops_unknown_fields));
         let changes: Vec<W::Change> = changes.collect::<Result<_, _>>()?;
         for (done, change) in changes.into_iter().enumerate() {
-            worker.commit_part(change, cx).map_err(|err| match done {
+            F::commit_part(worker, change, cx).map_err(|err| match done {
                 0 => err.into_call_error(),
                 _ => Error::failed(format!("{done} changes were committed before this error: {err}"))
                     .into_call_error(),
@@ -227,7 +279,7 @@ pub(super) fn write_parts<'a, W: Backup>(
     })
 }
 
-fn read_change<W: Backup>(stored: &[u8], drops_unknown_fields: bool) -> Result<W::Change, CallError> {
+fn read_change<W: Replicated>(stored: &[u8], drops_unknown_fields: bool) -> Result<W::Change, CallError> {
     let read = encoding::decode_reporting_skipped::<W::Change>(stored).map_err(unreadable::<W>)?;
     if !drops_unknown_fields && Reading::of(&read).may_lack_data() {
         let known = encoding::encode(&read.value).map_err(unreadable::<W>)?;
@@ -238,7 +290,7 @@ fn read_change<W: Backup>(stored: &[u8], drops_unknown_fields: bool) -> Result<W
     Ok(read.value)
 }
 
-fn unreadable<W: Backup>(reason: impl std::fmt::Display) -> CallError {
+fn unreadable<W: Replicated>(reason: impl std::fmt::Display) -> CallError {
     CallError::Rejected(format!("this program cannot read the backup of {}: {reason}", W::KIND).into())
 }
 
@@ -298,7 +350,7 @@ mod tests {
         after: &str,
         len_max: u32,
     ) -> Result<(Vec<Bytes>, bool), CallError> {
-        let request = ReadParts { after: after.to_owned().into(), len_max, accepts_gaps: true };
+        let request = ReadParts { after: after.to_owned().into(), len_max, accepts_gaps: true, place: None };
         let page = ranks.send(read_id("ranks"), encode_backup(&request).unwrap()).await?;
         let Parts { parts, more, .. } = decode_backup(&page).unwrap();
         Ok((parts.into_iter().map(|part| part.key).collect(), more))

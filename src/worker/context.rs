@@ -76,7 +76,7 @@ impl<W> Context<W> {
             outside_changes: OutsideChanges::default(),
             has_handler_begun: false,
             is_handling_message: false,
-            unknown: UnknownData::NONE,
+            unknown: UnknownData::none(),
             node,
             stop_signal: StopSignal::default(),
             spawner: Spawner::default(),
@@ -218,6 +218,10 @@ impl<W> Context<W> {
         async move {
             select(pin!(stops), pin!(ends)).await;
         }
+    }
+
+    pub(crate) fn gauge_owner(&self) -> Option<tumen_actors::supervision::GaugeOwner> {
+        self.spawner.tasks().gauge_owner()
     }
 
     /// Prepares for a handler whose reply has this type. Returns the state of the timers before it.

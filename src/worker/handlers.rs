@@ -27,11 +27,11 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::RUNTIME_KIND;
 
-use super::backup::{self, Backup, read_parts, write_parts};
+use super::backup::{self, Backup, Format, Keyed, Whole, write_parts};
 use super::context::{Context, RunFunction, RunHandler, function_of, handler_of};
 use super::handle::{Handle, Worker};
 use super::merge::{Merge, MergeFunction, merge_changes};
-use super::replicated::Query;
+use super::replicated::{Query, Replicated};
 use super::unknown::UnknownData;
 use crate::error::{Error, Result, WorkerError, sources};
 use crate::json::{JsonRoute, Receiver};
@@ -126,15 +126,30 @@ impl<W: Worker> WorkerHandlers<W> {
         self
     }
 
-    /// Lets `tumen backup` write the worker's state to files, and `tumen restore` read it. See [`Backup`]. This has no
-    /// effect on a worker that is not registered with [`Builder::replicated`](crate::Builder::replicated), because its state
-    /// is not stored.
+    /// Lets `tumen backup` split the worker's state by key, so that it can be restored into any number of partitions. See
+    /// [`Backup`]. This has no effect on a worker that is not registered with
+    /// [`Builder::replicated`](crate::Builder::replicated), because its state is not stored.
     #[must_use]
-    pub fn backs_up(mut self) -> Self
+    pub fn backs_up(self) -> Self
     where
         W: Backup,
     {
-        for handler in backup_handlers::<W>() {
+        self.add_backup::<Keyed>()
+    }
+
+    /// Does nothing if [`Self::backs_up`] was called.
+    pub(super) fn backs_up_whole_states(self) -> Self
+    where
+        W: Replicated,
+    {
+        self.add_backup::<Whole>()
+    }
+
+    fn add_backup<F: Format<W>>(mut self) -> Self
+    where
+        W: Replicated,
+    {
+        for handler in backup_handlers::<W, F>() {
             self.table.add_entry(handler);
         }
         self
@@ -334,7 +349,7 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
 }
 
 /// Returns the handlers of the messages that read and write a backup.
-fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
+fn backup_handlers<W: Replicated, F: Format<W>>() -> [MessageEntry; 3] {
     let reads = MessageEntry {
         id: read_id(W::KIND),
         encoding: ENCODING,
@@ -344,15 +359,15 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
         function: None,
         ends_with_caller: false,
         limit: None,
-        handler: const { AnyHandler::new(&(run_read_parts::<W> as RunHandler<W>)) },
-        query: Some(const { AnyHandler::new(&(read_parts::<W> as RespondToQuery<W>)) }),
+        handler: const { AnyHandler::new(&(run_read_parts::<W, F> as RunHandler<W>)) },
+        query: Some(const { AnyHandler::new(&(F::read as RespondToQuery<W>)) }),
     };
 
     let writes = MessageEntry {
         id: write_id(W::KIND),
         name: "tumen.backup.write",
         message: TypeId::of::<WriteParts>(),
-        handler: const { AnyHandler::new(&(write_parts::<W> as RunHandler<W>)) },
+        handler: const { AnyHandler::new(&(write_parts::<W, F> as RunHandler<W>)) },
         query: None,
         ..reads
     };
@@ -361,7 +376,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
         id: Clear::id(W::KIND),
         name: "tumen.backup.clear",
         message: TypeId::of::<Clear>(),
-        handler: const { AnyHandler::new(&(run_clear::<W> as RunHandler<W>)) },
+        handler: const { AnyHandler::new(&(run_clear::<W, F> as RunHandler<W>)) },
         query: None,
         ..reads
     };
@@ -369,22 +384,22 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
     [reads, writes, clears]
 }
 
-fn run_read_parts<'a, W: Backup>(
+fn run_read_parts<'a, W: Replicated, F: Format<W>>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
     input: Input<'a>,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(read_parts(worker, &cx.unknown, input.into_bytes(), encoding)))
+    Box::pin(ready(F::read(worker, &cx.unknown, input.into_bytes(), encoding)))
 }
 
-fn run_clear<'a, W: Backup>(
+fn run_clear<'a, W: Replicated, F: Format<W>>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
     input: Input<'a>,
     _: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(backup::clear(worker, cx, &input.into_bytes())))
+    Box::pin(ready(backup::clear::<W, F>(worker, cx, &input.into_bytes())))
 }
 
 fn run_query<'a, W: Query<M>, M: Message>(

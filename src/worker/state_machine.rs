@@ -20,7 +20,7 @@ use tumen_core::encoding::{Encoding, StateHash, decode_positional, decode_report
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
-use tumen_core::table::Part;
+use tumen_core::table::{Part, Payload};
 
 use super::any_state::AnyState;
 use super::context::Context;
@@ -33,6 +33,7 @@ use super::merge::MergeFunction;
 use super::outside_changes::OutsideChanges;
 use super::replicated::Replicated;
 use super::unknown::UnknownData;
+use super::whole_state::is_piece;
 use crate::error::Error;
 use crate::message::decode;
 use crate::message::table::{MessageEntry, SortedMessages, find_message};
@@ -44,12 +45,13 @@ pub(crate) fn replicated_kind<W: Replicated>(
     application: &mut Application,
     handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
 ) -> WorkerKindResult {
-    let (PreparedKind { kind, messages, queries, table }, merge) = prepare_kind(application, handlers)?;
+    let (PreparedKind { kind, messages, queries, table }, merge) =
+        prepare_kind(application, |own| handlers(own).backs_up_whole_states())?;
     let node = application.node();
     let create = move || -> Box<dyn StateMachine> {
         Box::new(TypedStateMachine {
             worker: W::default(),
-            unknown: UnknownData::NONE,
+            unknown: UnknownData::none(),
             table: Arc::clone(&table),
             merge,
             node: node.clone(),
@@ -88,6 +90,23 @@ impl<W: Replicated> TypedStateMachine<W> {
         }
     }
 
+    #[cold]
+    fn apply_pieces(&mut self, changes: &[Change]) -> Result<Completeness, MachineError> {
+        // An entry is applied completely or not at all.
+        let mut pieces = self.unknown.pieces.clone();
+        let mut read = None;
+        for change in changes {
+            read = pieces.add(Bytes::copy_from_slice(&change.payload.bytes()))?.or(read);
+        }
+
+        let mut completeness = Completeness::Complete;
+        if let Some(state) = read {
+            (self.worker, self.unknown, completeness) = state;
+        }
+        self.unknown.pieces = pieces;
+        Ok(completeness)
+    }
+
     #[inline]
     fn apply_decoded(&mut self, change: &Change, decoded: W::Change, reading: Option<Reading>) {
         self.unknown.apply(&mut self.worker, change, decoded, reading);
@@ -103,8 +122,13 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, MachineError> {
         if super::backup::is_reset(changes) {
             self.worker = W::default();
-            self.unknown = UnknownData::NONE;
+            self.unknown = UnknownData::none();
             return Ok(Completeness::Complete);
+        }
+        if let [Change { encoding: Encoding::Named, payload: Payload::Encoded(first), .. }, ..] = changes
+            && is_piece(first)
+        {
+            return self.apply_pieces(changes);
         }
         self.unknown.check_capacity().map_err(MachineError::unreadable)?;
 
@@ -162,7 +186,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
         self.replace_worker(W::restore(snapshot).map_err(MachineError::unreadable)?);
-        self.unknown = UnknownData::NONE;
+        self.unknown = UnknownData::none();
         Ok(())
     }
 
@@ -178,36 +202,15 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         self.unknown.check_writable().err().map(|reason| format!("a change is rejected, because {reason}"))
     }
 
-    fn read_state(
-        &mut self,
-        StoredBytes { format: description, bytes }: &StoredBytes,
-    ) -> Result<Completeness, MachineError> {
-        let first = StateFormat { version: 0, encoding: Encoding::Positional };
-        let StateFormat { version, encoding } = description.unwrap_or(first);
-        let (worker, reading) = with_encoding(encoding, || match version.cmp(&W::STATE_VERSION) {
-            Ordering::Equal => W::restore(bytes),
-            Ordering::Less => W::migrate(version, StoredState { bytes, encoding }),
-            Ordering::Greater => Err(Error::rejected(format!(
-                "the state has STATE_VERSION {version}, but this program reads versions up to {}; a newer version of the application wrote it",
-                W::STATE_VERSION
-            ))),
-        });
-        let worker = worker.map_err(MachineError::unreadable)?;
-
-        // A migration drops unknown data.
-        let may_have_unknown = version == W::STATE_VERSION && encoding == Encoding::Named;
-        let reading = if may_have_unknown { reading } else { Some(Reading::default()) };
-        self.unknown = match reading {
-            Some(reading) => UnknownData::of_state(&worker, bytes, reading),
-            None => UnknownData::of_own_format(&worker, bytes),
-        };
-
+    fn read_state(&mut self, stored: &StoredBytes) -> Result<Completeness, MachineError> {
+        let (worker, unknown, completeness) = read_worker(stored)?;
         self.replace_worker(worker);
-        Ok(if reading.is_some_and(Reading::lacks_data) {
-            Completeness::Partial
-        } else {
-            Completeness::Complete
-        })
+        self.unknown = unknown;
+        Ok(completeness)
+    }
+
+    fn pending_changes(&self) -> Vec<Bytes> {
+        self.unknown.pieces.incoming()
     }
 
     fn may_become_unreadable(&self) -> bool {
@@ -240,6 +243,34 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         let running = TypedWorker { worker: self.worker, cx, table: self.table };
         Box::new(PrimaryWorker { running, merge: self.merge, node: self.node })
     }
+}
+
+/// Reads a serialised state, and migrates it if it has an older version.
+pub(super) fn read_worker<W: Replicated>(
+    StoredBytes { format: description, bytes }: &StoredBytes,
+) -> Result<(W, UnknownData, Completeness), MachineError> {
+    let first = StateFormat { version: 0, encoding: Encoding::Positional };
+    let StateFormat { version, encoding } = description.unwrap_or(first);
+    let (worker, reading) = with_encoding(encoding, || match version.cmp(&W::STATE_VERSION) {
+        Ordering::Equal => W::restore(bytes),
+        Ordering::Less => W::migrate(version, StoredState { bytes, encoding }),
+        Ordering::Greater => Err(Error::rejected(format!(
+            "the state has STATE_VERSION {version}, but this program reads versions up to {}; a newer version of the application wrote it",
+            W::STATE_VERSION
+        ))),
+    });
+    let worker = worker.map_err(MachineError::unreadable)?;
+
+    // A migration drops unknown data.
+    let may_have_unknown = version == W::STATE_VERSION && encoding == Encoding::Named;
+    let reading = if may_have_unknown { reading } else { Some(Reading::default()) };
+    let unknown = match reading {
+        Some(reading) => UnknownData::of_state(&worker, bytes, reading),
+        None => UnknownData::of_own_format(&worker, bytes),
+    };
+
+    let lacks_data = reading.is_some_and(Reading::lacks_data);
+    Ok((worker, unknown, if lacks_data { Completeness::Partial } else { Completeness::Complete }))
 }
 
 /// The worker on the primary.
@@ -303,8 +334,9 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
 
     fn write_state(&self) -> Option<StoredBytes> {
         let TypedWorker { worker, cx, .. } = &self.running;
-        // Only the replica has the changes of a replay.
-        cx.unknown.replay().is_none().then(|| cx.unknown.write_checked_state(worker).ok())?
+        // Only the replica can write the changes that follow a state.
+        let is_whole = cx.unknown.replay().is_none() && cx.unknown.pieces.incoming().is_empty();
+        is_whole.then(|| cx.unknown.write_checked_state(worker).ok())?
     }
 
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {

@@ -20,6 +20,7 @@ use tumen_core::table::Payload;
 
 use super::any_state::AnyState;
 use super::replicated::Replicated;
+use super::whole_state::Pieces;
 use crate::stored_state::{Reading, with_encoding};
 
 /// Length of a state up to which its unknown data is merged, in bytes. That takes about 30 times as much memory.
@@ -64,6 +65,8 @@ pub(super) struct UnknownData {
     state_len: usize,
     /// True if the state has become too large for `kept`, so that only `replay` has the data.
     is_too_large: bool,
+    /// Not unknown, but equally outside of the worker's own value.
+    pub(super) pieces: Pieces,
 }
 
 /// The last state that is missing nothing, and all changes since. The version that knows them computes the true state
@@ -79,12 +82,20 @@ struct Replay {
 }
 
 impl UnknownData {
-    pub(super) const NONE: Self =
-        Self { kept: None, replay: None, stored_paths: BTreeSet::new(), state_len: 0, is_too_large: false };
+    pub(super) const fn none() -> Self {
+        Self {
+            kept: None,
+            replay: None,
+            stored_paths: BTreeSet::new(),
+            state_len: 0,
+            is_too_large: false,
+            pieces: Pieces::new(),
+        }
+    }
 
     /// Finds the unknown data of a stored state, which was read as `worker`.
     pub(super) fn of_state(worker: &dyn AnyState, stored: &[u8], reading: Reading) -> Self {
-        let mut data = Self { state_len: stored.len(), ..Self::NONE };
+        let mut data = Self { state_len: stored.len(), ..Self::none() };
         if !reading.may_lack_data() {
             return data;
         }
@@ -113,7 +124,7 @@ impl UnknownData {
 
     /// As [`Self::of_state`], for a worker with its own `restore`.
     pub(super) fn of_own_format(worker: &dyn AnyState, stored: &[u8]) -> Self {
-        let mut data = Self { state_len: stored.len(), ..Self::NONE };
+        let mut data = Self { state_len: stored.len(), ..Self::none() };
         if own_format::has_shrunk(worker, stored) {
             tracing::warn!(
                 kind = worker.kind(),

@@ -21,6 +21,7 @@ mod clients;
 mod cluster_tasks;
 mod collections;
 mod costs;
+mod crawler;
 mod crowds;
 mod cycles;
 mod deadlines;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+mod crawler;
 mod history;
 mod line_nodes;
 mod memory;

@@ -95,18 +95,30 @@ fn a_backup_is_restored_into_a_cluster_with_other_partitions_during_writes() {
 }
 
 #[test]
-fn kinds_without_a_backup_are_named_and_a_damaged_file_is_found() {
+fn a_worker_without_the_trait_is_restored_into_the_same_partitions_only() {
+    let from = Apps::start(1, 4, true);
+    assert_eq!(from.nodes[0].ask("note 7"), "7");
+    let dir = from.path("backup");
+    let (done, printed, printed_errors) = from.tumen(&["backup", &dir]);
+    assert!(done, "{printed}{printed_errors}");
+
+    let (done, _, printed_errors) = Apps::start(1, 8, true).tumen(&["restore", &dir]);
+    assert!(!done, "{printed_errors}");
+    assert!(printed_errors.contains("--without notes"), "{printed_errors}");
+
+    let into = Apps::start(1, 4, true);
+    let (done, printed, printed_errors) = into.tumen(&["restore", &dir]);
+    assert!(done, "{printed}{printed_errors}");
+    assert_eq!(into.nodes[0].ask("note 1"), "8");
+}
+
+#[test]
+fn kinds_can_be_left_out_and_a_damaged_file_is_found() {
     let apps = Apps::start(1, 4, true);
     assert_eq!(apps.nodes[0].ask("add ann 7"), "7");
     assert_eq!(apps.nodes[0].ask("bill billing EUR"), "started");
     let path = apps.dir.path().join("backup");
     let dir = path.to_str().unwrap();
-    let (done, _, printed_errors) = apps.tumen(&["backup", dir]);
-    assert!(
-        !done && printed_errors.contains("notes") && printed_errors.contains("--without notes"),
-        "{printed_errors}"
-    );
-    assert!(!path.exists(), "nothing was written");
     let (done, _, printed_errors) = apps.tumen(&["backup", dir, "--without", "note"]);
     assert!(!done && printed_errors.contains("there is no such kind") && !path.exists(), "{printed_errors}");
     let (done, printed, printed_errors) = apps.tumen(&["backup", dir, "--without", "notes"]);

@@ -96,6 +96,7 @@ mod unreadable;
 mod values;
 mod waits;
 mod watching;
+mod whole_states;
 mod worker_casts;
 mod year;
 

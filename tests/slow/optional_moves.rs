@@ -72,7 +72,7 @@ async fn idle_children_move_in_place_of_busy_ones() {
 }
 
 #[tokio::test]
-async fn later_replies_streams_and_tasks_finish_first() {
+async fn later_replies_and_streams_finish_first_and_tasks_are_stopped() {
     let cluster = start(1, 12, rebalancing).await;
     let node = cluster.node(0);
     let work = async |number: usize| {
@@ -86,7 +86,7 @@ async fn later_replies_streams_and_tasks_finish_first() {
     tokio::join!(biased; join_all((0..12).map(work)), cluster.add_node());
 
     sleep(4 * SECOND).await;
-    assert_eq!(world(|it| it.finished_tasks), 4);
+    assert!(world(|it| it.finished_tasks) < 4);
     assert_eq!(counts(&cluster), [6, 6]);
 }
 

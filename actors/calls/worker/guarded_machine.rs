@@ -92,6 +92,10 @@ impl StateMachine for GuardedMachine {
         self.machine.may_become_unreadable()
     }
 
+    fn pending_changes(&self) -> Vec<Bytes> {
+        self.machine.pending_changes()
+    }
+
     fn replay(&self) -> Option<(&StoredState, &[Change])> {
         let replay = self.machine.replay();
         if self.broken_by.is_none() { replay } else { None }

@@ -30,6 +30,7 @@ use crate::entities::messages::store::InboxMessage;
 use crate::entities::partition::slot::ActivationSlot;
 use crate::entities::per_node::PerNode;
 use crate::overload::backlog::Backlog;
+use crate::supervision::LimitGauges;
 
 /// Memory of an active entity besides its state, in bytes.
 const ACTIVATION_LEN: u64 = 400;
@@ -63,6 +64,7 @@ pub(crate) struct Activation {
     pub(crate) running: Option<Cause>,
     /// Waiting calls, in order.
     pub(crate) queue: VecDeque<QueuedCall>,
+    pub(crate) gauges: LimitGauges,
     /// Created once a call to this entity is slow, or involves a permit.
     pub(crate) backlog: OnceLock<Arc<Backlog>>,
     /// The method of the entity's last call.
@@ -143,6 +145,7 @@ impl Activations {
             entity: None,
             running: None,
             queue: VecDeque::new(),
+            gauges: LimitGauges::new(),
             backlog: OnceLock::new(),
             method: MessageId(0),
             used_at: now,

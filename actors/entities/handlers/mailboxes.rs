@@ -17,9 +17,10 @@ use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
 use crate::entities::partition::Partition;
 use crate::entities::replies::encode_reply;
+use crate::supervision::ActorLimit;
 
 /// Number of messages that can wait for one entity. Further ones return `Overloaded`.
-const QUEUE_LEN_MAX: usize = 4096;
+const QUEUE_LEN_MAX: usize = ActorLimit::EntityMailbox.max();
 
 /// The search for a cycle through one queued call.
 struct DeadlockSearch {
@@ -63,6 +64,9 @@ impl Mailboxes {
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.push_unlimited(activation, delivery);
+        let owner =
+            || Some((partition.supervised.actor_tracker().clone(), ActorName::entity(&activation.id)));
+        activation.gauges.set(ActorLimit::EntityMailbox, activation.queue.len(), owner);
     }
 
     /// Queues a request even if the mailbox is full. Only an operator's requests may do so.
@@ -82,6 +86,7 @@ impl Mailboxes {
 
     pub(crate) fn pop(&self, activation: &mut Activation) -> Option<Delivery> {
         let call = activation.queue.pop_front()?;
+        activation.gauges.update(ActorLimit::EntityMailbox, activation.queue.len());
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         Some(call.delivery)
     }

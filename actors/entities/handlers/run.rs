@@ -20,7 +20,7 @@ use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::reject_reason::{invalid, runtime_rejection};
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::supervision::HandlerKind;
+use tumen_core::supervision::{ActorName, HandlerKind};
 use tumen_core::table::collections::ItemChanges;
 
 use super::object::Object;
@@ -36,6 +36,7 @@ use crate::entities::partition::oversight::{Failure, HandlerOutcome, Oversight};
 use crate::entities::projections::reader;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::{Produced, drop_cancelled_results};
+use crate::supervision::ActorLimit;
 use crate::table::Table;
 use crate::trace::{self, Step};
 
@@ -275,6 +276,10 @@ async fn handle(
             Box::pin(IndexChanges::of_handler(oversight, entity.scope(), stored.as_ref(), record)).await?;
     }
 
+    if let Some(Update { record, .. }) = &update {
+        set_gauges(oversight, entity.scope(), record);
+    }
+
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
     Ok(HandlerResult {
         reply,
@@ -284,6 +289,17 @@ async fn handle(
         outside: Outside::Nothing,
         derived_keys: None,
     })
+}
+
+fn set_gauges(
+    oversight: &Oversight,
+    EntityScope { gauges, reminders, .. }: &EntityScope,
+    record: &EntityRecord,
+) {
+    let owner = || Some((oversight.supervised.actor_tracker().clone(), ActorName::entity(&oversight.id)));
+    gauges.set(ActorLimit::EntityState, record.state().len(), owner);
+    gauges.set(ActorLimit::Collections, record.collections().count(), owner);
+    gauges.set(ActorLimit::Reminders, reminders.iter().count(), owner);
 }
 
 /// For tests: runs a handler on a separate object and discards the result. This imitates a primary that fails before

@@ -37,6 +37,7 @@ use crate::entities::replies::malformed;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::Outgoing;
 use crate::overload::gate::{Claim, Gate};
+use crate::supervision::LimitGauges;
 use crate::task;
 
 impl EntityHost {
@@ -244,6 +245,7 @@ impl EntityHost {
                 tasks_signal: self.partition.slot.tasks().signal(),
                 spawner: activation.spawner(),
                 index_values: None,
+                gauges: LimitGauges::new(),
             })),
         }
     }

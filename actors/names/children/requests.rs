@@ -174,6 +174,7 @@ impl Children {
         }
 
         let mut watch = self.table.watch(name);
+        let deadline = deadline + self.stop_time_of(name);
         while self.table.claim(name).is_some_and(|claim| claim.number <= number) {
             tokio::time::timeout_at(deadline, watch.changed()).await.map_err(|_| NameFailure::NotVisible)?;
         }
@@ -192,6 +193,13 @@ impl Children {
             tokio::time::timeout_at(deadline, watch.changed()).await.map_err(|_| NameFailure::NotVisible)?;
         }
         Ok(())
+    }
+
+    /// The longest time for which a child's queued messages, its tasks and its stop hook may delay its exit.
+    fn stop_time_of(&self, name: &Name) -> Duration {
+        let claim = self.table.claim(name);
+        let child = claim.as_ref().and_then(|claim| claim.child());
+        child.map_or(Duration::ZERO, |child| 3 * self.kinds.policy(&child.spec.kind).stop_limit())
     }
 
     /// Moves a child to another node, if there is a suitable one. Doesn't wait for the move.

@@ -187,15 +187,14 @@ impl Trees {
         Ok(self.table.owner_of(&instance.name))
     }
 
-    /// Terminates a child permanently, and uses the remaining time to wait for its descendants.
+    /// Terminates a child permanently, and then waits up to `within` for its descendants.
     pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
-        let deadline = Instant::now() + within;
         let below = self.descendants(name);
         self.children.terminate(name, within).await?;
 
         let is_inside = below.keys().chain([name]).any(|child| delays_stop_of(&child_label(child)));
         if !is_inside {
-            self.wait_for_end(below, deadline).await;
+            self.wait_for_end(below, Instant::now() + within).await;
         }
         Ok(())
     }

@@ -212,6 +212,11 @@ impl Names {
         self.parts.messenger.expect_set(set);
     }
 
+    /// Returns the name of the child that receives these messages now. `None`: its set of shards doesn't exist.
+    pub fn name_of(&self, to: Recipient<'_>) -> Option<Name> {
+        self.parts.messenger.name_of(to)
+    }
+
     /// Returns each receiver of this node's unfinished casts with the number of those casts, in no particular order.
     pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         self.parts.messenger.waiting_casts()

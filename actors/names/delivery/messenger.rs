@@ -224,6 +224,13 @@ impl Messenger {
         self.shared.queue_usage.messages()
     }
 
+    pub(crate) fn name_of(&self, to: Recipient<'_>) -> Option<Name> {
+        match to.shard {
+            None => Some(to.name.clone()),
+            Some(target) => Some(self.queue_of_shard(to.name, target)?.name.clone()),
+        }
+    }
+
     /// Returns each receiver of accepted but unfinished casts, with the number of those casts.
     pub(crate) fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         let queues = self.shared.table.used_queues().into_iter().chain(self.shared.sets.all_queues());

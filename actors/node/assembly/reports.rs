@@ -42,6 +42,8 @@ pub(super) fn actors(parts: &NodeParts) -> ActorProblems {
         view: Arc::clone(&parts.view),
         actor_tracker: parts.runtime.lease_guard.actor_tracker().clone(),
         threads: ThreadMeter::new(&Handle::current()),
+        router: parts.runtime.router.clone(),
+        names: parts.runtime.names.clone(),
     }
 }
 

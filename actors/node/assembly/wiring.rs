@@ -24,6 +24,7 @@ use crate::names::registry::directory_worker;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names};
 use crate::node::arbiter::consent::ConsentGate;
 use crate::node::arbiter::record::Arbitration;
+use crate::node::capacity_waits::CapacityWaits;
 use crate::node::configuration::cluster_config::ClusterConfig;
 use crate::node::configuration::settings::Settings;
 use crate::node::consensus::leader_requests::{LeaderRequests, LocalResponder};
@@ -296,6 +297,7 @@ fn local_runtime(
         router,
         names,
         exchange,
+        capacity_waits: CapacityWaits::new(id.clone(), &network.hub),
         entities: crate::entities::kinds_in(&common.kinds.users),
         progress: watch::Sender::default(),
         ports,

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::supervision::ProblemReport;
@@ -18,8 +19,11 @@ use super::retained_report::RetainedReport;
 use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
+use crate::names::Names;
 use crate::node::membership::cluster_view::ClusterView;
-use crate::supervision::{ActorTracker, PauseWatch, Watchdog};
+use crate::overload::queue_budget::queued_size;
+use crate::partitions::router::Router;
+use crate::supervision::{ActorLimit, ActorTracker, LimitUse, LimitWatch, PauseWatch, Watchdog};
 use crate::usage::ThreadMeter;
 
 /// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.
@@ -33,6 +37,8 @@ pub(crate) struct ActorProblems {
     pub(crate) view: Arc<ClusterView>,
     pub(crate) actor_tracker: ActorTracker,
     pub(crate) threads: Option<ThreadMeter>,
+    pub(crate) router: Router,
+    pub(crate) names: Names,
 }
 
 impl ActorProblems {
@@ -41,6 +47,7 @@ impl ActorProblems {
         let retained = RetainedReport::with_len_max(&self.hub, "actors", MESSAGE_LEN_MAX);
         let mut watchdog = Watchdog::new(self.actor_tracker.clone());
         let mut pause_watch = PauseWatch::new(self.actor_tracker.clone(), silence_grace);
+        let mut limit_watch = LimitWatch::new(self.actor_tracker.clone());
         let mut published_at = self.clock.now();
 
         loop {
@@ -49,12 +56,14 @@ impl ActorProblems {
             self.actor_tracker.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
             self.actor_tracker.usage().set_limits_busy(self.actor_tracker.limits().end_round());
             let own = watchdog.check();
+            limit_watch.check(actor_limits_used(&self.actor_tracker, &self.router, &self.names), &own);
 
             let now = self.clock.now();
             let published = retained.published();
-            let is_outdated = *own != published && now.since(published_at) >= REFRESH_EVERY;
-            if is_outdated || !own.resembles(&published) {
-                match retained.publish(ProblemReport::clone(&own)) {
+            let shared = self.shared_part(&own);
+            let is_outdated = shared != published && now.since(published_at) >= REFRESH_EVERY;
+            if is_outdated || !shared.resembles(&published) {
+                match retained.publish(shared) {
                     Ok(()) => published_at = now,
                     Err(error) => tracing::debug!(%error, "report about actors not published, retrying"),
                 }
@@ -68,6 +77,13 @@ impl ActorProblems {
         }
     }
 
+    /// Leaves out the notices while a member may run 0.1.14, which would discard the whole report.
+    fn shared_part(&self, own: &ProblemReport) -> ProblemReport {
+        let knows_notices = self.view.snapshots.newest().is_some_and(|it| it.is_at(Release::V0_2_0));
+        let kinds = own.kinds.iter().filter(|it| knows_notices || !it.trouble.is_notice());
+        ProblemReport { kinds: kinds.cloned().collect() }
+    }
+
     fn reports_of_others(
         &self,
         retained: &RetainedReport<ProblemReport>,
@@ -79,4 +95,19 @@ impl ActorProblems {
         }
         reports
     }
+}
+
+/// Returns the actors that use a notable part of a limit, including the queues of this node's casts to them.
+pub(crate) fn actor_limits_used(
+    actor_tracker: &ActorTracker,
+    router: &Router,
+    names: &Names,
+) -> Vec<LimitUse> {
+    let mut all = actor_tracker.limits_used();
+    // An idle node doesn't visit its queues.
+    if actor_tracker.queue_budget().used() >= queued_size(0) * ActorLimit::WaitingCasts.shown_from() {
+        let casts = router.waiting_casts().into_iter().chain(names.waiting_casts());
+        all.extend(casts.map(|(actor, used)| LimitUse { limit: ActorLimit::WaitingCasts, actor, used }));
+    }
+    all
 }

@@ -18,9 +18,13 @@ use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::worker_table::{ReleaseRequest, WorkerSlot};
+use crate::supervision::Reported;
 use crate::task;
+use crate::tasks::MoveDelay;
 
 const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// Interval at which `tumen actors` learns what a release waits for.
+const LIST_EVERY: Duration = Duration::from_secs(1);
 /// A handler that starts after the request delays the release only once it has run this long. A partition under load
 /// always has younger handlers.
 const LONG_FROM: Duration = Duration::from_secs(1);
@@ -29,8 +33,8 @@ const LONG_FROM: Duration = Duration::from_secs(1);
 const LONG_ON_FULL_NODE_FROM: Duration = Duration::from_secs(5);
 /// Longest delay for a move that is not optional.
 const NEEDED_WITHIN: Duration = Duration::from_secs(60);
-/// Longest wait for streams and tasks. A partition has many actors, so it may never be without them.
-const TASKS_WITHIN: Duration = Duration::from_secs(300);
+/// Longest wait for streams. A partition has many actors, so it may never be without them.
+const STREAMS_WITHIN: Duration = Duration::from_secs(300);
 /// By this time, a leader that still wants an optional move has sent its request again.
 const REPEATED_WITHIN: Duration = Duration::from_secs(75);
 
@@ -45,7 +49,7 @@ pub(crate) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Relea
             && let Some(slot) = parts.runtime.worker_table.slot(release.partition)
             && slot.fence().epoch == release.epoch
             && (slot.has_work_since(Duration::ZERO)
-                || (urgency == Urgency::Optional && slot.tasks().have_work()))
+                || (urgency == Urgency::Optional && slot.tasks().move_delay().is_some()))
         {
             // The leader resends its request, and one wait serves all copies of it.
             if slot.postponed_release().replace(ReleaseRequest { urgency, at: Instant::now() }).is_none() {
@@ -64,6 +68,8 @@ pub(crate) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Relea
 
 async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<WorkerSlot>>) {
     let begun = Instant::now();
+    let mut listed_at = begun;
+    let mut delays = Vec::new();
     while !slots.is_empty() {
         sleep(CHECK_EVERY).await;
         // The node may have joined another cluster, whose epochs are unrelated.
@@ -89,6 +95,13 @@ async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<Wo
             false
         });
         begin(&parts, due);
+
+        if listed_at.elapsed() >= LIST_EVERY {
+            listed_at = Instant::now();
+            // The previous reports are dropped last, so that a delay keeps its age.
+            let current = slots.iter().flat_map(|slot| report_delays(slot)).collect();
+            drop(std::mem::replace(&mut delays, current));
+        }
     }
 }
 
@@ -97,8 +110,17 @@ fn may_stop(slot: &WorkerSlot, urgency: Urgency, waited: Duration, is_full: bool
     let has_calls = slot.has_work_since(long_from);
     match urgency {
         Urgency::Needed => !has_calls || waited >= NEEDED_WITHIN,
-        Urgency::Optional => !has_calls && (is_full || waited >= TASKS_WITHIN || !slot.tasks().have_work()),
+        Urgency::Optional if has_calls => false,
+        Urgency::Optional => match slot.tasks().move_delay() {
+            None => true,
+            Some(MoveDelay::Stream) => is_full || waited >= STREAMS_WITHIN,
+            Some(MoveDelay::ScheduledRun | MoveDelay::UnmovableTask) => false,
+        },
     }
+}
+
+fn report_delays(slot: &WorkerSlot) -> impl Iterator<Item = Reported> {
+    slot.report_work_since(LONG_FROM).chain(slot.tasks().report_move_delays())
 }
 
 fn is_any_worker_down(parts: &NodeParts) -> bool {

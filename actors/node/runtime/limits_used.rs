@@ -10,12 +10,14 @@ use tumen_core::table::Part;
 
 use super::Runtime;
 use crate::entities::PARTITION_LEN_MAX;
+use crate::node::health::actor_reports::actor_limits_used;
 use crate::replication::KEYS_LEN_MAX;
+use crate::supervision::ActorLimit;
 use crate::table::{TABLE_LEN_MAX, Table};
 
 impl Runtime {
     /// Returns the name and the utilisation of each limit, where 1 means that the limit is reached. For a limit that
-    /// applies to each partition or directory, this is the utilisation of the fullest one on this node.
+    /// applies to each partition, directory or actor, this is the utilisation of the fullest one on this node.
     pub fn limits_used(&self) -> Vec<(&'static str, f64)> {
         let runtime = &self.parts.runtime;
         let view = self.configuration().view();
@@ -59,6 +61,12 @@ impl Runtime {
         ];
         let usage = runtime.replication.usage();
         all.extend(usage.budgets.iter().map(|budget| (budget.resource.name(), budget.used_ratio())));
+
+        let actors = actor_limits_used(runtime.lease_guard.actor_tracker(), &runtime.router, &runtime.names);
+        for limit in ActorLimit::ALL {
+            let most = actors.iter().filter(|it| it.limit == limit).map(|it| it.used).max();
+            all.push((limit.name(), ratio(most.unwrap_or(0), limit.max())));
+        }
         all
     }
 

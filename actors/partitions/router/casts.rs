@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tumen_core::backoff::Backoff;
-use tumen_core::call_chain::CallChain;
+use tumen_core::call_chain::{ActorLabel, CallChain, worker_label};
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -368,6 +368,12 @@ impl Router {
     #[inline]
     pub(super) fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
         LineId { partition, kind: self.shared.kinds.users.index_for(message) }
+    }
+
+    /// Returns the name that the receiver of a cast has in call chains.
+    pub fn label_of_receiver(&self, cast: &Cast) -> Option<ActorLabel> {
+        let kinds = &self.shared.kinds.users;
+        Some(worker_label(&kinds.iter().nth(kinds.index_for(cast.message)?)?.name, cast.partition))
     }
 
     pub(super) fn receiver_of(&self, LineId { partition, kind }: LineId) -> ActorName {

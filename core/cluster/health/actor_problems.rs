@@ -33,12 +33,21 @@ pub enum Trouble {
     StateDropped,
     /// The actor is a singleton that a member declares, but it was terminated.
     Stopped,
+    /// The actor has used most of a limit, such as that of its tasks.
+    NearLimit,
+    /// A rebalance waits for the actor's work. That is no fault, so the health check doesn't report it.
+    DelaysMove,
 }
 
 impl Trouble {
     /// The machine-readable name of the problem.
     pub fn as_str(self) -> &'static str {
         self.code().trim_start_matches("actor_")
+    }
+
+    /// Returns whether the problem is a notice about an actor that works.
+    pub const fn is_notice(self) -> bool {
+        matches!(self, Self::NearLimit | Self::DelaysMove)
     }
 
     /// The code of the corresponding health reason.
@@ -56,6 +65,8 @@ impl Trouble {
             Self::WaitsForNode => "actor_waits_for_node",
             Self::StateDropped => "actor_state_dropped",
             Self::Stopped => "actor_stopped",
+            Self::NearLimit => "actor_near_limit",
+            Self::DelaysMove => "actor_delays_move",
         }
     }
 }
@@ -76,6 +87,8 @@ impl fmt::Display for Trouble {
             Self::WaitsForNode => "waits for a node",
             Self::StateDropped => "has lost its saved state",
             Self::Stopped => "is declared, but was stopped",
+            Self::NearLimit => "is near a limit",
+            Self::DelaysMove => "delays a rebalance",
         })
     }
 }

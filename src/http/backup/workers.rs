@@ -55,7 +55,7 @@ impl Target<'_> {
         let mut written = 0;
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
-            let request = ReadParts { after, len_max: PAGE_LEN, accepts_gaps: false };
+            let request = ReadParts { after, len_max: PAGE_LEN, accepts_gaps: false, place: None };
             let reply = state
                 .query(read_id(self.kind.as_str()), encode_backup(&request).map_err(Error::rejected)?)?;
             let Parts { parts, more, .. } = decode_backup(&reply).map_err(Error::rejected)?;
@@ -129,8 +129,13 @@ impl Target<'_> {
     /// Returns whether a backup of this state would be incomplete, because the program doesn't know all of its data.
     fn has_unknown_fields(&self, state: &dyn StateMachine) -> bool {
         let first_page = || {
-            let request =
-                encode_backup(&ReadParts { after: Bytes::new(), len_max: 0, accepts_gaps: true }).ok()?;
+            let request = encode_backup(&ReadParts {
+                after: Bytes::new(),
+                len_max: 0,
+                accepts_gaps: true,
+                place: None,
+            })
+            .ok()?;
             decode_backup::<Parts>(&state.query(read_id(self.kind.as_str()), request).ok()?).ok()
         };
         // `Backup::parts` may fail on a fragment of a state. The primary checks each change again.

@@ -32,7 +32,7 @@ use crate::node::Node;
 use crate::timers::log::ChildSchedule;
 
 /// Number of schedules of one child. Their record fits into one value of metadata.
-pub(super) const SCHEDULES_MAX: usize = 32;
+pub(super) const SCHEDULES_MAX: usize = tumen_actors::supervision::ActorLimit::Schedules.max();
 /// Interval at which a waiting driver notices a jump of the wall clock, or a restored record.
 const REVIEW_EVERY: Duration = Duration::from_secs(5);
 /// The same for a job, whose driver also has to notice an operator's request for a run.

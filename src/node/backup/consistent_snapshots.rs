@@ -163,7 +163,10 @@ impl ConsistentSnapshots {
         len_max: u32,
     ) -> Result<Parts> {
         if kind.as_str() != WORKER_KIND {
-            let section = Section::State(read_id(kind.as_str()), parts_request(after, len_max)?);
+            let section = Section::State(
+                read_id(kind.as_str()),
+                parts_request(&self.partitions, partition, after, len_max)?,
+            );
             return page_of_reply(kind, &self.step(snapshot_id, partition, Step::Read(section)).await?);
         }
 

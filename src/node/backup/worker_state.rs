@@ -23,6 +23,7 @@ use crate::message::backup::{
 };
 use crate::message::encode;
 use crate::node::workers::partition_client::PartitionClient;
+use crate::worker::whole_state;
 
 /// Number of partitions to which requests are sent concurrently.
 const CONCURRENCY: usize = 16;
@@ -45,8 +46,14 @@ pub(crate) fn replicated_kinds(kinds: &Kinds) -> BTreeMap<Kind, bool> {
 }
 
 /// Encodes the query for the next parts of a worker.
-pub(crate) fn parts_request(after: Bytes, len_max: u32) -> Result<Bytes> {
-    encode_backup(&ReadParts { after, len_max, accepts_gaps: true }).map_err(Error::rejected)
+pub(crate) fn parts_request(
+    partitions: &PartitionClient,
+    partition: PartitionId,
+    after: Bytes,
+    len_max: u32,
+) -> Result<Bytes> {
+    let place = partitions.snapshot().map(|snapshot| whole_state::place_of(&snapshot, partition));
+    encode_backup(&ReadParts { after, len_max, accepts_gaps: true, place }).map_err(Error::rejected)
 }
 
 /// Decodes its reply.
@@ -148,7 +155,7 @@ impl Backups {
         if kind.as_str() == entities::WORKER_KIND {
             return self.copies.read_entity_parts(partition, &after, len_max).await;
         }
-        let body = parts_request(after, len_max)?;
+        let body = parts_request(&self.partitions, partition, after, len_max)?;
         let (reply, position) =
             self.partitions.call_until_served(kind.as_str(), partition, read_id(kind.as_str()), body).await?;
         Ok(Parts { position, ..page_of_reply(kind, &reply)? })
@@ -170,6 +177,11 @@ impl Backups {
     /// Returns the partition to which a part belongs in this cluster.
     pub(crate) fn partition_of_part(&self, kind: &Kind, part: &Part) -> Result<PartitionId> {
         if kind.as_str() != entities::WORKER_KIND {
+            if whole_state::is_piece(&part.change)
+                && let Some(snapshot) = self.partitions.snapshot()
+            {
+                return whole_state::partition_of_piece(&snapshot, kind.as_str(), &part.key);
+            }
             return self.partitions.partition_of(&part.key);
         }
         self.partitions

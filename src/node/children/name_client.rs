@@ -362,7 +362,7 @@ impl NameClient {
         let is_meant = |case: &&Case| {
             matches!(case.actor.role, Role::Child | Role::Singleton) && case.actor.name == name
         };
-        let problems = reports.values().flat_map(|report| &report.kinds);
+        let problems = reports.values().flat_map(|report| &report.kinds).filter(|it| !it.trouble.is_notice());
         let cases = problems.filter_map(|kind| Some((kind.trouble, kind.cases().find(is_meant)?)));
         // The problems of a previous instance are reported for a while. They sort before those that prevent a start.
         let (problem, case) = cases.max_by_key(|(problem, _)| *problem)?;
@@ -392,10 +392,9 @@ impl NameClient {
         encoded: EncodedMessage,
         within: Duration,
     ) -> Result<()> {
-        wait_for_room(within, || {
-            self.cast_encoded(to, encoded.id, encoded.body.clone(), encoded.message_type)
-        })
-        .await
+        let cast = || self.cast_encoded(to, encoded.id, encoded.body.clone(), encoded.message_type);
+        let begin_wait = || self.runtime().wait_for_capacity(&child_label(&self.names().name_of(to)?));
+        wait_for_room(within, cast, begin_wait).await
     }
 
     fn cast_encoded(

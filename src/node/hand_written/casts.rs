@@ -39,7 +39,8 @@ impl Node {
     /// completes, nothing was sent.
     ///
     /// # Errors
-    /// As [`Node::cast`].
+    /// As [`Node::cast`]. In a handler, the cast also fails if the receiver can't drain its queue because it waits for
+    /// this handler. The error names the actors of that cycle.
     pub async fn cast_within<M: Message>(
         &self,
         key: impl AsRef<[u8]>,
@@ -96,7 +97,9 @@ fn cast_to_partition(node: &Node, partition: PartitionId, message: &dyn AnyMessa
 }
 
 async fn offer_within(node: &Node, cast: Cast, within: Duration) -> Result<()> {
-    wait_for_room(within, || offer(node, cast.clone())).await
+    let runtime = node.runtime();
+    let begin_wait = || runtime.wait_for_capacity(&runtime.router().label_of_receiver(&cast)?);
+    wait_for_room(within, || offer(node, cast.clone()), begin_wait).await
 }
 
 fn prepare_for_key(node: &Node, key: &[u8], message: &dyn AnyMessage) -> Result<Cast> {

@@ -4,9 +4,11 @@
 
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tumen_actors::caller::{self, Caller};
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
 
 use super::partition_client::PartitionClient;
@@ -31,8 +33,9 @@ impl PartitionClient {
     /// Adapts the time of a call to the caller of the handler that makes it. After an error the call must not be sent.
     #[inline]
     pub(crate) fn inherit(&self, options: &mut CallOptions) -> Result<(), CallError> {
-        if let Some(caller) = caller::current() {
-            options.within = self.time_below(caller, options.within)?;
+        match caller::current() {
+            Some(caller) => options.within = self.time_below(caller, options.within)?,
+            None => check_runtime()?,
         }
         Ok(())
     }
@@ -54,4 +57,16 @@ impl PartitionClient {
     fn is_default(&self, time: Duration) -> bool {
         time == self.call_options().within
     }
+}
+
+/// Fails outside of a tokio runtime. A timer would panic there, but only once a wait happens to need one.
+#[inline]
+pub(super) fn check_runtime() -> Result<(), CallError> {
+    // The id of a task is cheaper to read than the handle, whose counter all threads share.
+    if tokio::task::try_id().is_some() || Handle::try_current().is_ok() {
+        return Ok(());
+    }
+    Err(runtime_rejection(
+        "this thread has no tokio runtime, so nothing was sent; wrap the call in `Handle::block_on`",
+    ))
 }

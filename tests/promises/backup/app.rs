@@ -111,15 +111,15 @@ impl Handle<Add> for Carts {
 #[derive(Default, Serialize, Deserialize)]
 struct Notes(u64);
 
-impl Worker for Notes {
-    const KIND: &'static str = "notes";
-}
-
-impl Replicated for Notes {
-    type Change = u64;
-
+#[tumen::worker("notes", replicated)]
+impl Notes {
     fn apply(&mut self, to: u64) {
         self.0 = to;
+    }
+
+    fn add(&mut self, cx: &mut Context<Self>, count: u64) -> Result<u64> {
+        cx.commit(self, self.0 + count)?;
+        Ok(self.0)
     }
 }
 
@@ -169,7 +169,7 @@ pub fn run() {
         let mut node = Node::builder("shop", "nameless").mode(Mode::Sync).set("lease", "5s").env().kv();
         node = node.replicated::<Carts>(|carts| carts.handles::<Add>().backs_up());
         if std::env::var_os(WITH_NOTES).is_some() {
-            node = node.replicated::<Notes>(|notes| notes);
+            node = node.register::<Notes>();
         }
         if std::env::var_os(WITH_DIARIES).is_some() {
             node = node.register::<Diary>();
@@ -212,6 +212,7 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
     let number = |at: usize| words[at].parse::<u64>().unwrap();
     Ok(match words[0] {
         "ready" => node.not_ready().map_or_else(|| "ready".to_owned(), |reason| reason.to_string()),
+        "note" => node.worker::<Notes>("ann").add(number(1)).await?.to_string(),
         // Writes the given number of values and carts.
         "fill" => {
             let puts = stream::iter(0..number(1)).map(|number| async move {

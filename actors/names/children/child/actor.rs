@@ -21,6 +21,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use tokio_util::task::AbortOnDropHandle;
+use tumen_core::MonotonicTime;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::ids::{Epoch, Kind};
 use tumen_core::names::Name;
@@ -33,6 +34,7 @@ use tumen_core::supervision::{Exit, HandlerKind};
 use self::batches::Lease;
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use crate::alarm::{Alarm, is_timer_due};
+use crate::calls::cast_order::BATCH_WITHIN;
 use crate::calls::delivery::Delivery;
 use crate::calls::inbox::{Inbox, InboxEntry, Receiver};
 use crate::calls::local_reply::LocalReply;
@@ -142,6 +144,8 @@ pub(crate) struct ChildState {
     /// it.
     returns_messages: bool,
     cast_pace: CastPace,
+    /// Time from which a due timer runs between two messages. Its alarm waits behind all queued messages.
+    timers_from: MonotonicTime,
 }
 
 /// A start that waits for a restore.
@@ -240,6 +244,7 @@ impl ChildActor {
             alarm,
             returns_messages: false,
             cast_pace: CastPace::default(),
+            timers_from: MonotonicTime::default(),
         })
     }
 
@@ -262,11 +267,12 @@ impl ChildActor {
 
     async fn wake_up(&self, state: &mut ChildState) -> Result<Next, Crash> {
         self.start_if_deferred(state).await?;
-        let handled = self.handle_alarm(state).await;
+        state.alarm.handle_received();
+        let handled = self.run_due_timer(state).await;
         Ok(self.end_turn(state, handled, &mut Lease::default()).await)
     }
 
-    /// Gives the tasks their turn after a message or a timer.
+    /// Gives the timers and tasks their turn after a message or a timer.
     async fn end_turn(
         &self,
         state: &mut ChildState,
@@ -274,6 +280,13 @@ impl ChildActor {
         lease: &mut Lease,
     ) -> Next {
         let mut exit = handled.map(|()| state.host.exit_request());
+        if lease.read_at > state.timers_from && matches!(exit, Ok(None)) {
+            state.timers_from = lease.read_at + BATCH_WITHIN;
+            if is_timer_due(state.host.next_timer(), &self.lease_guard) {
+                *lease = Lease::default();
+                exit = Box::pin(self.run_due_timer(state)).await.map(|()| state.host.exit_request());
+            }
+        }
         if matches!(exit, Ok(None)) && self.tasks.has_news() {
             *lease = Lease::default();
             exit = Box::pin(self.serve_tasks(state)).await;
@@ -440,9 +453,8 @@ impl ChildActor {
         Box::new(DeferredStart { start_info, _waker: AbortOnDropHandle::new(waker) })
     }
 
-    async fn handle_alarm(&self, state: &mut ChildState) -> Result<(), Interrupted> {
+    async fn run_due_timer(&self, state: &mut ChildState) -> Result<(), Interrupted> {
         let supervised = &self.control.supervised;
-        state.alarm.handle_received();
         if !is_timer_due(state.host.next_timer(), &self.lease_guard)
             || self.control.is_stopping()
             || supervised.is_suspended(HandlerKind::Timer)

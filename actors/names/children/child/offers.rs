@@ -18,7 +18,7 @@ use crate::tasks::Tasks;
 const ORDERED_WITHIN: Duration = Duration::from_millis(100);
 /// How long the child then waits to be stopped. Its calls wait too, so this is well below their default timeout.
 const STOPPED_WITHIN: Duration = Duration::from_secs(2);
-/// How long new messages are delayed while short tasks and kept replies finish. Under load, such work would otherwise
+/// How long new messages are delayed while short streams and kept replies finish. Under load, such work would otherwise
 /// overlap forever.
 const FINISHES_WITHIN: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -107,7 +107,7 @@ impl Offers {
 
     /// Returns whether the child may pause.
     async fn finish_work(&self, supervised: &SupervisedInstance, tasks: &Tasks) -> bool {
-        let has_work = || supervised.has_work_since(Duration::ZERO) || tasks.have_work();
+        let has_work = || supervised.has_work_since(Duration::ZERO) || tasks.move_delay().is_some();
         let stage = *self.stage.lock();
         match stage {
             Stage::Working { since } if since.elapsed() < REST => return !has_work(),

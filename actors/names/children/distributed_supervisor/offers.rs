@@ -12,6 +12,7 @@ use tumen_core::names::{Name, directory_of};
 use super::{DistributedSupervisor, DistributedSupervisorState, Instance};
 use crate::names::children::child::{ChildControl, ChildMsg};
 use crate::names::children::supervision_link::SupervisionLink;
+use crate::supervision::Reported;
 use crate::task;
 
 /// Interval at which accepted offers are collected, so that they share their messages.
@@ -28,6 +29,8 @@ struct Offer {
     order: MoveOrder,
     control: Arc<ChildControl>,
     send_at: Instant,
+    /// Lists what keeps the child from accepting.
+    _delay: Option<Reported>,
 }
 
 impl DistributedSupervisor {
@@ -43,12 +46,17 @@ impl DistributedSupervisor {
             instance.control.offers.open();
             // A child that has just exited drops the message.
             instance.inbox.send(ChildMsg::Alarm);
-            offers.push(Offer { order, control: Arc::clone(&instance.control), send_at: Instant::now() });
+            let control = Arc::clone(&instance.control);
+            let delay = control
+                .supervised
+                .report_work_since(LONG_FROM)
+                .or_else(|| instance.tasks.report_move_delay());
+            offers.push(Offer { order, control, send_at: Instant::now(), _delay: delay });
         }
         task::spawn(order_accepted(Arc::clone(&self.shared.link), offers));
     }
 
-    /// Returns the children that would probably not accept an offer now.
+    /// Returns the children that would probably not accept an offer now, or would have to stop a task.
     pub(super) fn busy_children(&self, state: &DistributedSupervisorState) -> Vec<Name> {
         let busy = state.instances.values().filter(|it| {
             it.control.supervised.has_work_since(LONG_FROM)

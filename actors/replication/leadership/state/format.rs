@@ -47,9 +47,13 @@ impl KindData {
     }
 
     pub(super) fn push(&mut self, change: &Change) {
-        self.changes.put_u8(byte_of(change.encoding));
-        self.changes.put_u32_le(change.payload.encoded_len() as u32);
-        self.changes.extend_from_slice(&change.payload.bytes());
+        self.push_encoded(change.encoding, &change.payload.bytes());
+    }
+
+    pub(super) fn push_encoded(&mut self, encoding: Encoding, change: &[u8]) {
+        self.changes.put_u8(byte_of(encoding));
+        self.changes.put_u32_le(change.len() as u32);
+        self.changes.extend_from_slice(change);
     }
 
     /// Length of the changes in bytes.

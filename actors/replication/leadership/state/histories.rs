@@ -13,6 +13,7 @@ use super::format::{self, KindData};
 use super::{ReplicatedState, StateError};
 use crate::calls::MachineError;
 use crate::calls::state_machine::StateMachine;
+use tumen_core::encoding::Encoding;
 
 /// Number of bytes of changes after which a replica without a disk checks a small state.
 const UNCHECKED_LEN_MIN: usize = 64 << 10;
@@ -119,17 +120,21 @@ impl ReplicatedState {
     pub(super) fn data_of(&mut self, index: usize) -> Result<KindData, StateError> {
         let machine = &self.state_machines[index];
         // Leaving these changes out would lose their effect for all nodes.
-        if let Some((state, changes)) = machine.replay() {
-            let mut data = KindData::of(state.clone());
-            changes.iter().for_each(|change| data.push(change));
-            return Ok(data);
-        }
+        let mut data = match machine.replay() {
+            Some((state, changes)) => {
+                let mut data = KindData::of(state.clone());
+                changes.iter().for_each(|change| data.push(change));
+                data
+            }
+            None => match machine.write_state() {
+                Ok(state) => KindData::of(state),
+                Err(err @ MachineError::NoReadBack(_)) => return self.history_after(index, &err),
+                Err(err) => return Err(StateError::Unwritable(self.describe(index, &err))),
+            },
+        };
 
-        match machine.write_state() {
-            Ok(state) => Ok(KindData::of(state)),
-            Err(err @ MachineError::NoReadBack(_)) => self.history_after(index, &err),
-            Err(err) => Err(StateError::Unwritable(self.describe(index, &err))),
-        }
+        machine.pending_changes().iter().for_each(|change| data.push_encoded(Encoding::Named, change));
+        Ok(data)
     }
 
     /// Creates a worker with the same state that can run ahead of this one.

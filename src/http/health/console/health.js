@@ -57,6 +57,7 @@ const ADVICE = {
   actor_fails_to_start: "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
   actor_given_up: "Fix the cause and run `tumen actors restart kind KIND`.",
   actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`. A warning about a lost handover clears automatically after 10 minutes.",
+  actor_near_limit: "Reduce what the actor keeps, or spread it over more actors. At the limit, tumen rejects further additions, even while the actor starts.",
   actor_undeclared: "Declare the actor again, or delete it. `tumen actors` shows the command for each actor.",
   actor_stopped: "Start it with `tumen actors restart child NAME`, or deploy a version that does not declare it. To stop a job for a while, use `tumen jobs pause`.",
   actor_lacks_kind: "Register the kind on that node, or drain the node.",

@@ -156,7 +156,8 @@ impl<'a> JobSurvey<'a> {
 
     /// Replaces the state with any that an operator has to know first.
     fn add_problems(&self, job: &mut Job, claims: &[Claim]) {
-        let problems: Vec<_> = self.unhealthy.iter().filter(|it| it.kind == job.name).collect();
+        let problems: Vec<_> =
+            self.unhealthy.iter().filter(|it| it.kind == job.name && !it.trouble.is_notice()).collect();
         let has_problem = |problem| problems.iter().any(|it| it.trouble == problem);
         let has_status = |is_wanted: fn(&ChildStatus) -> bool| {
             claims.iter().filter_map(Claim::child).any(|child| is_wanted(&child.status))

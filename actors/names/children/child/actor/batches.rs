@@ -31,7 +31,7 @@ pub(super) struct Lease {
     /// True if the lease was valid, and the child has neither waited nor run the application's code since.
     is_confirmed: bool,
     /// Time of the last reading.
-    read_at: MonotonicTime,
+    pub(super) read_at: MonotonicTime,
 }
 
 impl Lease {

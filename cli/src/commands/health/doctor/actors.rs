@@ -7,7 +7,7 @@ use tumen::supervision::Trouble;
 use super::Finding;
 use super::survey::Survey;
 
-const ADVICE: [(Trouble, &str); 12] = [
+const ADVICE: [(Trouble, &str); 13] = [
     (
         Trouble::Blocking,
         "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
@@ -56,6 +56,11 @@ const ADVICE: [(Trouble, &str); 12] = [
          `tumen singletons remove NAME`.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
+    (
+        Trouble::NearLimit,
+        "Reduce what the actor keeps, or spread it over more actors. At the limit, tumen rejects further \
+         additions, even while the actor starts.",
+    ),
 ];
 
 /// Reports each problem that any node knows of. The contacted node may have a version that knows none.
