@@ -47,7 +47,7 @@ use self::children::start_gate::StartGate;
 use self::children::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 use self::children::trees::Trees;
 use self::delivery::messenger::Messenger;
-pub use self::delivery::messenger::{ChildRoute, LocalChild, LocalChildCall, Recipient, is_called_by_set};
+pub use self::delivery::messenger::{ChildRetry, ChildRoute, LocalChild, Recipient, is_called_by_set};
 pub use self::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 use self::registry::directory_client::DirectoryClient;
 use self::registry::local_actors::LocalActors;

@@ -93,6 +93,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     #[doc(hidden)]
     const IS_FUNCTION: bool = false;
 
+    /// `true` for such a method if it has no context either. It then changes only a state that dies with its process.
+    #[doc(hidden)]
+    const IS_SELF_CONTAINED: bool = false;
+
     /// Set for a method of a child or plain worker whose message needs no encoding within one node.
     #[doc(hidden)]
     const PLAIN_METHOD: Option<PlainMethod<Self, Self::Reply>> = None;

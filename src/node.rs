@@ -63,8 +63,8 @@ pub(crate) use workers::calls::{
     EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply,
 };
 pub(crate) use workers::cast_backpressure::wait_for_room;
-pub(crate) use workers::local::{LocalValue, PreparedLocal, read_local};
-pub(crate) use workers::message_names::{Payload, is_unknown_type, with_message_name};
+pub(crate) use workers::local::{LocalMessage, LocalWay, PreparedLocal, call_local, read_local};
+pub(crate) use workers::message_names::{MessageSender, Payload, is_unknown_type, with_message_name};
 pub(crate) use workers::partition_client::PartitionClient;
 
 pub(crate) use self::assembly::Ingredients;

@@ -19,6 +19,8 @@ pub(crate) struct CastRun {
     /// For a run from this node: one entry for each packed cast, which is set if that cast is plain.
     plain: std::vec::IntoIter<Option<PlainBody>>,
     pub(super) succeeded: u32,
+    /// True if its sender assumes that none of its handlers is `async`.
+    pub(super) is_numbered: bool,
 }
 
 /// One cast of a run.
@@ -57,7 +59,7 @@ impl CastRun {
 
     /// Creates a run within this node. A plain cast is packed with an empty body, and has its entry in `plain`.
     pub(crate) fn with_plain(packed: Bytes, plain: Vec<Option<PlainBody>>) -> Self {
-        Self { packed, plain: plain.into_iter(), succeeded: 0 }
+        Self { packed, plain: plain.into_iter(), succeeded: 0, is_numbered: false }
     }
 
     /// Appends one cast.

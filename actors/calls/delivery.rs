@@ -361,6 +361,14 @@ impl Delivery {
         delivery
     }
 
+    /// Creates a run of packed casts from another node, whose report is passed to `on_end`.
+    pub(crate) fn numbered_run(packed: Bytes, deadline: Instant, on_end: ReplyCallback) -> Self {
+        let mut delivery = Self::with_callback(CAST_RUN, packed, deadline, on_end);
+        delivery.unwrap_run();
+        delivery.run.iter_mut().for_each(|run| run.is_numbered = true);
+        delivery
+    }
+
     /// Creates a message from another node.
     pub const fn remote(
         message: MessageId,
@@ -490,6 +498,11 @@ impl Delivery {
         self.run.is_some()
     }
 
+    #[inline]
+    pub(crate) fn is_numbered_run(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.is_numbered)
+    }
+
     /// After a cast has succeeded, turns this delivery into the run's next cast. Returns `false` if there is none, or
     /// if `is_wanted` doesn't accept its type.
     #[inline]
@@ -602,7 +615,7 @@ impl Delivery {
     fn send_once(&mut self, mut outcome: AttemptOutcome) {
         if let AttemptOutcome::Reply(Err(error)) | AttemptOutcome::Final(error) = &mut outcome {
             self.add_changes_to(error);
-            if matches!(self.reply_target, Some(ReplyTarget::Remote(_))) {
+            if matches!(self.reply_target, Some(ReplyTarget::Remote(_))) || self.is_numbered_run() {
                 *error = error.clone().for_peer();
             }
         }

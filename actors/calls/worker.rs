@@ -200,6 +200,8 @@ pub struct WorkerKind {
     /// True if casts from other nodes travel in runs, even if they can't be retried. Applies only to unreplicated
     /// kinds.
     pub streams_casts: bool,
+    /// Types of the messages whose handlers have neither `async` nor a context. Their casts travel in numbered runs.
+    pub self_contained: Vec<MessageId>,
     /// Name of the state's type, if the application's code computes it on each replica. The replicas then compare their states.
     pub state_type: Option<&'static str>,
     /// True if starting a worker may run the application's code.

@@ -24,8 +24,10 @@ mod counting;
 #[cfg(feature = "testing")]
 mod explored;
 mod keyed_call;
+mod local_call;
 mod local_worker;
 mod options;
+mod received_runs;
 mod receiving;
 mod released_keys;
 mod restores;
@@ -43,6 +45,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tumen_core::MonotonicTime;
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::identity::LogPosition;
@@ -57,8 +60,11 @@ pub use self::casts::Cast;
 use self::casts::Casts;
 use self::client_session::ClientSessions;
 pub use self::keyed_call::KeyedMessage;
-pub use self::local_worker::{LocalWorkerCall, WorkerRoute};
+pub(crate) use self::local_call::FailedLocalCall;
+pub use self::local_call::{LocalCall, LocalRequest};
+pub use self::local_worker::{WorkerRetry, WorkerRoute};
 pub use self::options::{CallOptions, IdempotencyKey, key_of_client};
+use self::received_runs::ReceivedRuns;
 use self::released_keys::ReleasedKeys;
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
@@ -114,6 +120,7 @@ struct RouterParts {
     client_sessions: ClientSessions,
     state_transfers: StateTransfers,
     casts: Casts,
+    received_runs: ReceivedRuns,
     durations: CallDurations,
     outcomes: Arc<CallOutcomes>,
     timer: SharedTimer,
@@ -149,6 +156,7 @@ impl Router {
             transport,
             client_sessions: ClientSessions::default(),
             state_transfers: StateTransfers::default(),
+            received_runs: ReceivedRuns::default(),
             durations: CallDurations::default(),
             outcomes: Arc::new(CallOutcomes::new()),
             unregistered: Unregistered::new(built_in),
@@ -188,6 +196,7 @@ impl Router {
             return;
         }
         self.shared.unregistered.handle_snapshot(snapshot);
+        self.shared.casts.numbered.set_understood(snapshot.is_at(Release::V0_2_0));
         self.shared.lease_guard.actor_tracker().callers().forget_returned(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);

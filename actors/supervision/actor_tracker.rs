@@ -289,7 +289,7 @@ impl ActorTracker {
     /// As [`Self::record_rejection`], for a cast to a worker on another node that receives one cast at a time.
     #[cold]
     pub(crate) fn record_unstreamed_overflow(&self, worker: &ActorName, method: MessageId) {
-        let reason = "too many casts wait, because they travel to its node one at a time; declare its kind with `stream_casts`";
+        let reason = "too many casts wait, because they travel to its node one at a time; remove `async` and the context from the method, or declare its kind with `stream_casts`";
         self.usage().count_rejection(worker, None, method, Limit::Actor);
         self.0.ledger.lock().add_failure(self.0.clock.now(), worker, Trouble::Overloaded, reason);
     }

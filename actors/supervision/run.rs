@@ -10,7 +10,7 @@
 //! saturated. That wait counts against none of the handler's time limits.
 
 #[cfg(feature = "testing")]
-mod explored;
+pub(super) mod explored;
 mod function;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

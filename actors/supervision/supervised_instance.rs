@@ -62,6 +62,8 @@ pub(super) struct Instance {
     mailbox: OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
     /// Number of messages from its tasks that wait. They count as part of the mailbox.
     task_messages: AtomicUsize,
+    #[cfg(feature = "testing")]
+    pub(super) first_step: Mutex<Option<Box<super::run::explored::FirstStep>>>,
 }
 
 /// The poll that occupies a thread now. A poll reads no clock: the watchdog notices a number that stays the same.
@@ -135,6 +137,8 @@ impl SupervisedInstance {
             on_restart: OnceLock::new(),
             mailbox: OnceLock::new(),
             task_messages: AtomicUsize::new(0),
+            #[cfg(feature = "testing")]
+            first_step: Mutex::default(),
         });
         let key = actor_tracker.0.instances.lock().insert(Arc::clone(&instance));
         Self(Arc::new(Registration {

@@ -10,7 +10,7 @@ use super::method::{Method, Parameter};
 use super::{Target, function};
 
 impl Method {
-    /// Returns `IS_FUNCTION` and `PLAIN_METHOD`, where they may differ from their defaults.
+    /// Returns `IS_FUNCTION`, `IS_SELF_CONTAINED` and `PLAIN_METHOD`, where they may differ from their defaults.
     pub(super) fn shortcuts(&self, target: &Target) -> TokenStream {
         // Entities and replicated workers log their replies, and a stream needs its own task.
         if !matches!(target.actor, Actor::Child | Actor::Worker) || self.stream_item.is_some() {
@@ -21,7 +21,9 @@ impl Method {
         // A serde attribute can change a value on its way, and the other forms have another encoded length.
         let may_be_plain = self.form == Form::Named && self.parameters.iter().all(|it| it.serde.is_empty());
         let plain = may_be_plain.then(|| self.plain_method(target));
-        quote!(const IS_FUNCTION: bool = #is_function; #plain)
+        let is_self_contained =
+            is_function && !function::parameters(&self.signature).any(function::is_context);
+        quote!(const IS_FUNCTION: bool = #is_function; const IS_SELF_CONTAINED: bool = #is_self_contained; #plain)
     }
 
     fn plain_method(&self, target: &Target) -> TokenStream {

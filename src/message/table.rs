@@ -34,6 +34,8 @@ pub(crate) struct MessageEntry {
     pub(crate) query: Option<AnyHandler>,
     /// The handler as a function, if it never waits.
     pub(crate) function: Option<AnyHandler>,
+    /// See `Message::IS_SELF_CONTAINED`.
+    pub(crate) is_self_contained: bool,
     /// See [`Message::ENDS_WITH_CALLER`].
     pub(crate) ends_with_caller: bool,
     /// See [`Message::CONCURRENCY_LIMIT`].
@@ -77,6 +79,7 @@ impl MessageTable {
             handler,
             query,
             function,
+            is_self_contained: M::IS_SELF_CONTAINED,
             ends_with_caller: M::ENDS_WITH_CALLER,
             limit: M::CONCURRENCY_LIMIT,
         });

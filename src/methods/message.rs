@@ -27,6 +27,8 @@ pub trait Method<P>: Sized + 'static {
     const ONLY_READS: bool = false;
     /// See `Message::IS_FUNCTION`.
     const IS_FUNCTION: bool = false;
+    /// See `Message::IS_SELF_CONTAINED`.
+    const IS_SELF_CONTAINED: bool = false;
     /// See `Message::PLAIN_METHOD`.
     const PLAIN_METHOD: Option<PlainMethod<MethodMessage<Self, P>, Self::Reply>> = None;
     /// See [`Message::CALL_DEADLINE`].
@@ -63,6 +65,7 @@ impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for
     const WITH_KEY: bool = E::WITH_KEY;
     const ONLY_READS: bool = E::ONLY_READS;
     const IS_FUNCTION: bool = E::IS_FUNCTION;
+    const IS_SELF_CONTAINED: bool = E::IS_SELF_CONTAINED;
     const PLAIN_METHOD: Option<PlainMethod<Self, E::Reply>> = E::PLAIN_METHOD;
     const CALL_DEADLINE: Option<Duration> = E::CALL_DEADLINE;
     const ENDS_WITH_CALLER: bool = E::ENDS_WITH_CALLER;

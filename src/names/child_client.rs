@@ -1,7 +1,6 @@
 //! Calls and casts to one child through one node.
 
 use std::fmt;
-use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -9,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
-use tumen_actors::names::{ChildRoute, LocalChild, LocalChildCall, NameFailure, Recipient};
-use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::names::{ChildRetry, ChildRoute, LocalChild, NameFailure, Recipient};
+use tumen_actors::partitions::router::{CallOptions, LocalCall, LocalRequest};
 use tumen_actors::usage::KeyBytes;
 use tumen_core::names::children::shards::Target;
 use tumen_core::names::{Name, NameLenError};
@@ -20,12 +19,13 @@ use super::child::{Child, Receive};
 use super::child_ref::ChildRef;
 use super::on_demand::OnDemand;
 use crate::error::{Error, Result};
-use crate::message::Message;
+use crate::message::{Message, MessageType};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::methods::message::Within;
 use crate::node::{
-    EncodedMessage, LocalValue, Node, PreparedCall, PreparedLocal, ReplyBody, read_local, read_reply,
+    EncodedMessage, LocalWay, MessageSender, Node, PartitionClient, PreparedCall, ReplyBody, call_local,
+    read_local, read_reply,
 };
 use crate::streams::opening::ReadsStreams;
 
@@ -213,11 +213,12 @@ impl<M: Message, C: Receive<M>> Deliver<M> for &ChildClient<C> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
+        let to = recipient_of(self)?;
         if let Some(child) = local_child::<M>(&self.node, &self.address, &CallOptions::default()) {
             let prepared = self.node.message_sender().prepare_local(message, false);
-            return self.node.name_client().cast_local(&child, prepared);
+            return self.node.name_client().cast_local(&child, to, prepared);
         }
-        self.node.name_client().cast(recipient_of(self)?, message)
+        self.node.name_client().cast(to, message)
     }
 }
 
@@ -278,9 +279,8 @@ impl<'a, C> ChildCalls<'a, C> {
         if let Some(child) = local_child::<M>(node, address, &options) {
             let prepared =
                 node.message_sender().prepare_local_call(message, address.name_bytes(), options.idempotent);
-            return Either::Left(
-                call_local(node, address, child, prepared, options).map(read_local::<M::Reply>),
-            );
+            let call = call_local(ChildWay { node, address, child }, prepared, options);
+            return Either::Left(call.map(read_local::<M::Reply>));
         }
 
         let prepared = node.name_client().prepare(address.name_bytes(), &message);
@@ -294,71 +294,67 @@ impl Address {
     fn name_bytes(&self) -> &[u8] {
         self.name.as_ref().map_or(&[], Name::as_bytes)
     }
+
+    #[inline]
+    fn recipient(&self) -> Result<Recipient<'_>, NameLenError> {
+        Ok(Recipient { name: self.name.as_ref().map_err(|err| *err)?, shard: self.shard })
+    }
 }
 
-/// Returns the child if it probably runs on this node. A shard has no route, because each message chooses its shard anew.
+/// Returns the child if it probably runs on this node, and this message can take the local way.
 #[inline]
 fn local_child<'a, M: Message>(
     node: &Node,
     address: &'a Address,
     options: &CallOptions,
 ) -> Option<LocalChild<'a>> {
-    let Address { name: Ok(name), shard: None, route, .. } = address else { return None };
-    let child = node.names().local_child(route, name)?;
-    node.message_sender().sends_locally::<M>(options).then_some(child)
+    let child = node.names().local_child(&address.route, address.recipient().ok()?)?;
+    MessageSender::sends_locally::<M>(options).then_some(child)
 }
 
-#[inline]
-#[expect(clippy::manual_async_fn, reason = "an `async fn` would store its arguments twice")]
-fn call_local<'a>(
+struct ChildWay<'a> {
     node: &'a Node,
     address: &'a Address,
     child: LocalChild<'a>,
-    mut prepared: PreparedLocal,
-    mut options: CallOptions,
-) -> impl Future<Output = Result<LocalValue>> + Send {
-    async move {
-        let message = match prepared {
-            Ok(ref mut message) => message,
-            Err(error) => return Err(*error),
-        };
-        let client = node.name_client();
-        let Some(mut call) = client.begin_local(&child, message, &mut options) else {
-            return Box::pin(call_prepared(node, address, Ok(message.encode()), options))
-                .await
-                .map(LocalValue::from);
-        };
-
-        match poll_fn(|cx| call.poll(&mut message.body, cx)).await {
-            Ok(bytes) => {
-                client.finish_local(call, message, &options);
-                Ok(message.take_value(bytes))
-            }
-            Err(error) => {
-                let recovered = recover(node, address, child.name(), call, error, message.encode(), options);
-                Box::pin(recovered).await.map(LocalValue::from)
-            }
-        }
-    }
 }
 
-/// Continues a local call whose attempt has failed. If a child on demand has exited meanwhile, this starts it again.
-async fn recover(
-    node: &Node,
-    address: &Address,
-    name: &Name,
-    call: LocalChildCall<'_>,
-    error: CallError,
-    message: EncodedMessage,
-    options: CallOptions,
-) -> Result<ReplyBody> {
-    let deadline = call.deadline();
-    let result = node.name_client().recover_local(call, error, name, &message, options).await;
-    let is_unhandled = matches!(result, Err(Error::NotFound(_) | Error::Name(NameFailure::Overtaken(_))));
-    let Some(child) = address.on_demand.as_ref().filter(|_| is_unhandled) else { return result };
+impl<'a> LocalWay<'a> for ChildWay<'a> {
+    type Retry = ChildRetry;
 
-    let within = deadline.within().saturating_sub(deadline.elapsed());
-    child.call(node, Ok(message), CallOptions { within, ..options }).await
+    #[inline]
+    fn partitions(&self) -> &'a PartitionClient {
+        self.node.partition_client()
+    }
+
+    #[inline(always)]
+    fn begin(&self, request: LocalRequest<'_>, _: MessageType) -> Option<LocalCall<'a, ChildRetry>> {
+        self.node.names().call_local(&self.child, request)
+    }
+
+    fn send_generally(
+        &self,
+        message: EncodedMessage,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<ReplyBody>> {
+        Box::pin(call_prepared(self.node, self.address, Ok(message), options))
+    }
+
+    async fn recover(
+        &self,
+        attempt: LocalCall<'a, ChildRetry>,
+        error: CallError,
+        message: EncodedMessage,
+        options: CallOptions,
+    ) -> Result<ReplyBody> {
+        let to = self.address.recipient()?;
+        self.node.name_client().recover_local(&self.child, to, attempt, error, message, options).await
+    }
+
+    /// A child on demand that has exited meanwhile is started again.
+    fn can_deliver_after(&self, error: &Error) -> bool {
+        self.address.on_demand.is_some()
+            && matches!(error, Error::NotFound(_) | Error::Name(NameFailure::Overtaken(_)))
+    }
 }
 
 async fn call_prepared(
@@ -370,14 +366,12 @@ async fn call_prepared(
     if let Some(child) = &address.on_demand {
         return child.call(node, prepared, options).await;
     }
-    let name = address.name.as_ref().map_err(|err| *err)?;
-    node.name_client().call_prepared(Recipient { name, shard: address.shard }, prepared, options).await
+    node.name_client().call_prepared(address.recipient()?, prepared, options).await
 }
 
 fn recipient_of<C>(client: &ChildClient<C>) -> Result<Recipient<'_>, NameLenError> {
     count_key(client);
-    let name = client.address.name.as_ref().map_err(|err| *err)?;
-    Ok(Recipient { name, shard: client.address.shard })
+    client.address.recipient()
 }
 
 #[inline]

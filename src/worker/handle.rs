@@ -29,7 +29,8 @@ pub trait Worker: Sized + Send + 'static {
     /// affecting other workers, and tumen never stops restarting it.
     const SUPERVISION: Supervision = Supervision::new();
 
-    /// Set this to `true` to send casts from other nodes in batches of up to 1,024, which is many times faster. If the
+    /// Set this to `true` to send all casts from other nodes in batches of up to 1,024, which is many times faster for
+    /// methods that are `async` or have a context. The casts of other methods are batched anyway. If the
     /// worker's node or the connection is lost, the whole batch counts as dropped, instead of a single cast.
     /// `#[tumen::worker("kind", stream_casts)]` sets it. A replicated worker doesn't need it, because its casts are
     /// already batched and none is lost.

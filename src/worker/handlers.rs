@@ -182,6 +182,7 @@ where
         return Err(WorkerError::Merges { kind: W::KIND });
     }
 
+    let self_contained = table.iter().filter(|entry| entry.is_self_contained).map(|entry| entry.id).collect();
     let start = move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> {
         let table = Arc::clone(&table);
         let node = node.clone();
@@ -201,6 +202,7 @@ where
         mode: None,
         can_merge: false,
         streams_casts: W::STREAM_CASTS,
+        self_contained,
         state_type: None,
         has_start: true,
         supervision: W::SUPERVISION,
@@ -357,6 +359,7 @@ fn backup_handlers<W: Replicated, F: Format<W>>() -> [MessageEntry; 3] {
         message: TypeId::of::<ReadParts>(),
         type_name: "tumen::Backup",
         function: None,
+        is_self_contained: false,
         ends_with_caller: false,
         limit: None,
         handler: const { AnyHandler::new(&(run_read_parts::<W, F> as RunHandler<W>)) },

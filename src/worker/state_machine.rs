@@ -66,6 +66,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
         mode: W::MODE,
         can_merge: merge.is_some(),
         streams_casts: false,
+        self_contained: Vec::new(),
         state_type: (!W::IS_BUILT_IN).then(std::any::type_name::<W>),
         has_start: W::HAS_START,
         supervision: W::SUPERVISION,

@@ -1,5 +1,7 @@
 //! Calls and casts to the worker of one key or partition.
 
+mod local;
+
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::Deref;
@@ -18,17 +20,26 @@ use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::methods::message::Within;
-use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, cast_by_route, read_local, read_reply};
+use crate::node::{
+    MessageSender, Node, PreparedCall, ReplicaRead, ReplyBody, call_local, cast_by_route, read_local,
+    read_reply,
+};
 use crate::streams::opening::ReadsStreams;
 
 /// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. You can call
 /// the worker's [methods](macro@crate::worker) directly on the reference.
 pub struct WorkerRef<W> {
+    to: Destination,
+    options: CallOptions,
+    worker: PhantomData<fn() -> W>,
+}
+
+/// The part of a reference that doesn't depend on the worker's type.
+#[derive(Clone)]
+struct Destination {
     node: Node,
     address: Address,
     route: WorkerRoute,
-    options: CallOptions,
-    worker: PhantomData<fn() -> W>,
 }
 
 #[derive(Clone)]
@@ -96,9 +107,7 @@ impl Node {
 impl<W: Worker> WorkerRef<W> {
     fn new(node: &Node, address: Address) -> Self {
         Self {
-            node: node.clone(),
-            address,
-            route: WorkerRoute::default(),
+            to: Destination { node: node.clone(), address, route: WorkerRoute::default() },
             options: node.call_options(),
             worker: PhantomData,
         }
@@ -173,16 +182,17 @@ impl<W: Worker> WorkerRef<W> {
     where
         W: Handle<M>,
     {
-        let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
-        if let Some((key, _)) = local_partition::<W, M>(self) {
-            let prepared = self.node.message_sender().prepare_local_call(message, key, options.idempotent);
-            let call = self.node.worker_client().call_local(key, &self.route, prepared, options);
-            return Either::Left(call.map(read_local::<M::Reply>));
+        let Destination { node, address, .. } = &self.to;
+        let options = node.partition_client().declared(M::CALL_DEADLINE, self.options);
+        if local_partition::<W, M>(self).is_some() {
+            let key = address.key().unwrap_or_default();
+            let prepared = node.message_sender().prepare_local_call(message, key, options.idempotent);
+            return Either::Left(call_local(&self.to, prepared, options).map(read_local::<M::Reply>));
         }
 
-        let prepared = self.node.worker_client().prepare(self.address.key(), &message, &self.options);
+        let prepared = node.worker_client().prepare(address.key(), &message, &self.options);
         drop(message);
-        Either::Right(self.address.call(&self.node, prepared, options).map(read_reply::<M::Reply>))
+        Either::Right(address.call(node, prepared, options).map(read_reply::<M::Reply>))
     }
 }
 
@@ -199,17 +209,17 @@ impl<M: Message, W: Handle<M>> Deliver<M> for &WorkerRef<W> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
-        if let Some((key, partition)) = local_partition::<W, M>(self) {
-            let prepared = self.node.message_sender().prepare_local(message, false);
-            return self.node.worker_client().cast_local(key, partition, prepared);
+        let Destination { node, route, .. } = &self.to;
+        if let Some(partition) = local_partition::<W, M>(self) {
+            return self.to.cast_local(partition, node.message_sender().prepare_local(message, false));
         }
 
         match cast_address(self)? {
-            Address::Key(key) => match self.node.runtime().router().remote_partition(&self.route) {
-                Some(partition) => cast_by_route(&self.node, partition, key, &message),
-                None => self.node.cast(key, message),
+            Address::Key(key) => match node.runtime().router().remote_partition(route) {
+                Some(partition) => cast_by_route(node, partition, key, &message),
+                None => node.cast(key, message),
             },
-            Address::Partition(partition) => self.node.cast_partition(*partition, message),
+            Address::Partition(partition) => node.cast_partition(*partition, message),
         }
     }
 }
@@ -219,7 +229,7 @@ impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
 
     fn deliver(self, message: M) -> Self::Output {
         let Self { receiver, within } = self;
-        let node = &receiver.node;
+        let node = &receiver.to.node;
         Box::pin(async move {
             match cast_address(receiver)? {
                 Address::Key(key) => node.cast_within(key.as_slice(), message, within).await,
@@ -231,13 +241,10 @@ impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
     }
 }
 
-/// Returns the reference's key and its partition, if a plain worker serves it on this node.
+/// Returns the reference's partition, if this message can take the local way.
 #[inline]
-fn local_partition<W: Worker, M: Message>(worker: &WorkerRef<W>) -> Option<(&[u8], PartitionId)> {
-    // The routing table would place an empty key, which the general way rejects.
-    let key = worker.address.key().filter(|key| !key.is_empty())?;
-    let partition = worker.node.runtime().router().local_partition(&worker.route, key, W::KIND)?;
-    worker.node.message_sender().sends_locally::<M>(&worker.options).then_some((key, partition))
+fn local_partition<W: Worker, M: Message>(worker: &WorkerRef<W>) -> Option<PartitionId> {
+    worker.to.local_partition(W::KIND).filter(|_| MessageSender::sends_locally::<M>(&worker.options))
 }
 
 /// A cast would lose the idempotency key, and count again with each repetition.
@@ -246,20 +253,20 @@ fn cast_address<W>(worker: &WorkerRef<W>) -> Result<&Address> {
         Some(_) => Err(Error::runtime_rejection(
             "a cast has no idempotency key, so it was not sent; call the method",
         )),
-        None => Ok(&worker.address),
+        None => Ok(&worker.to.address),
     }
 }
 
 impl<W> ReadsStreams for &WorkerRef<W> {
     fn reading_node(&self) -> Node {
-        self.node.clone()
+        self.to.node.clone()
     }
 }
 
 impl<W> Within for WorkerRef<W> {
     fn within(reference: &Self, time: Duration) -> Self {
         Self {
-            options: reference.node.partition_client().within(time, reference.options),
+            options: reference.to.node.partition_client().within(time, reference.options),
             ..reference.clone()
         }
     }
@@ -267,13 +274,13 @@ impl<W> Within for WorkerRef<W> {
 
 impl<W> Clone for WorkerRef<W> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), address: self.address.clone(), route: self.route.clone(), ..*self }
+        Self { to: self.to.clone(), ..*self }
     }
 }
 
 impl<W: Worker> fmt::Debug for WorkerRef<W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.address {
+        match &self.to.address {
             Address::Key(key) => write!(f, "WorkerRef({}, {:?})", W::KIND, String::from_utf8_lossy(key)),
             Address::Partition(partition) => write!(f, "WorkerRef({}, {partition})", W::KIND),
         }
@@ -297,8 +304,8 @@ impl<'a, W> WorkerReplica<'a, W> {
     {
         let Self { worker, max_age } = *self;
         async move {
-            match &worker.address {
-                Address::Key(key) => worker.node.read_replica(key.as_slice(), message, max_age).await,
+            match &worker.to.address {
+                Address::Key(key) => worker.to.node.read_replica(key.as_slice(), message, max_age).await,
                 Address::Partition(_) => Err(Error::runtime_rejection(
                     "a read from a replica needs a key; nothing was sent; use `node.worker(key)`",
                 )),

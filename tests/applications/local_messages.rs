@@ -152,6 +152,36 @@ async fn a_reference_to_a_worker_follows_its_partition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_partition_and_a_shard_take_the_local_way_through_moves_and_a_resize() {
+    let cluster =
+        TestCluster::new(2).seed(2).start(|node| application(node).shards::<Probe>("set", 1, ())).await;
+    let node = cluster.node(0);
+    let partition = tumen::partitions::PartitionId::user(0);
+    let desk = node.worker_of::<Desk>(partition);
+    let shard = node.shard_at::<Probe>("set", 0);
+    let name = cluster.wait_for_shards().await.remove(0).shards.remove(0).name;
+
+    for host in [0, 1, 0] {
+        let to = cluster.node(host);
+        to.admin().move_primary_to(partition, to.name()).await.unwrap();
+        node.admin().move_child_to(name.as_str(), to.name()).await.unwrap();
+        cluster.settle().await;
+        assert_eq!(passes_buffer(|bytes| desk.capacity(bytes)).await, host == 0);
+        assert_eq!(is_local(&shard).await, host == 0);
+    }
+
+    node.admin().resize("set", 3).await.unwrap();
+    cluster.wait_for_shards().await;
+    node.admin().move_child_to(name.as_str(), node.name()).await.unwrap();
+    assert!(is_local(&shard).await);
+    let after_cast = |bytes| {
+        shard.cast().note(bytes).unwrap();
+        shard.noted()
+    };
+    assert!(passes_buffer(after_cast).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn casts_and_replies_pass_their_buffers() {
     let cluster = TestCluster::new(1).seed(3).start(application).await;
     let probe = cluster.node(0).spawn_child::<Probe>("probe", ()).await.unwrap();

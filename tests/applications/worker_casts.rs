@@ -148,7 +148,7 @@ struct Gauge(u64);
 
 #[tumen::worker("gauge")]
 impl Gauge {
-    fn add(&mut self, n: u64) {
+    async fn add(&mut self, n: u64) {
         self.0 += n;
     }
 }

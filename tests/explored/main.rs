@@ -6,6 +6,7 @@ mod examples;
 #[path = "../applications/http_client.rs"]
 #[allow(dead_code, reason = "the program `applications` uses the rest")]
 mod http_client;
+mod local_way;
 mod mistakes;
 mod options;
 

@@ -6,11 +6,14 @@ mod application;
 
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use tumen::partitions::PartitionId;
 use tumen::prelude::*;
 
 use self::application::Crawler;
-use crate::line_nodes::{LineNodes, serve};
+use crate::line_nodes::{LineNodes, PATIENCE, serve};
+
+const LINKS: usize = 500_000;
 
 async fn respond(node: &Node, words: &[&str]) -> Result<String> {
     let crawler = node.worker::<Crawler>("host");
@@ -33,6 +36,17 @@ async fn respond(node: &Node, words: &[&str]) -> Result<String> {
             }
             "crawled".to_owned()
         }
+        ["is-primary"] => (node.locate("host")?.primary_node() == Some(node.name())).to_string(),
+        ["link"] => {
+            let linked = crawler.clone();
+            tokio::spawn(async move {
+                for _ in 0..LINKS {
+                    linked.cast_within(PATIENCE).link().await.unwrap();
+                }
+            });
+            "begun".to_owned()
+        }
+        ["links"] => crawler.links().await?.to_string(),
         ["follow"] => {
             format!("{:?}", node.workers::<Crawler>().follow(900).await?.into_values().flatten().count())
         }
@@ -70,4 +84,21 @@ fn no_page_is_lost_and_many_tasks_are_reported_but_delay_no_rebalance() {
     nodes.wait_until("health warns", 1, "health", |reasons| reasons.contains("900 of 1024"));
     nodes.launch(2, "1");
     nodes.wait_until("the node has a primary again", 0, "primaries", |count| count == "3");
+}
+
+#[test]
+fn casts_arrive_once_although_their_sender_loses_its_connections() {
+    let nodes = start();
+    let primary = (0..3).find(|at| nodes.ask(*at, "is-primary").unwrap() == "true").unwrap();
+    let sender = (primary + 1) % 3;
+    let id = nodes.places[sender].process.lock().as_ref().unwrap().id();
+    let signal = |signal| kill_process(Pid::from_raw(id.cast_signed()).unwrap(), signal).unwrap();
+
+    nodes.ask(sender, "link").unwrap();
+    nodes.wait_until("casts arrive", primary, "links", |count| count != "0");
+    signal(Signal::STOP);
+    assert!(nodes.ask(primary, "links").unwrap().parse::<usize>().unwrap() < LINKS);
+    nodes.wait_until("the sender counts as lost", primary, "health", |reasons| reasons.contains("NodeLost"));
+    signal(Signal::CONT);
+    nodes.wait_until("all casts have arrived", sender, "links", |count| count == LINKS.to_string());
 }

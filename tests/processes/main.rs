@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-mod crawler;
 mod history;
 mod line_nodes;
 mod memory;
@@ -31,6 +30,7 @@ mod common_mistakes;
 mod confirmations;
 mod crash_proof;
 mod crashing_code;
+mod crawler;
 mod damage_storm;
 mod damaged_start;
 mod dead_connections;

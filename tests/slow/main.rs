@@ -61,6 +61,7 @@ mod methods;
 mod moments;
 mod moves;
 mod nested_calls;
+mod numbered_runs;
 mod one_entity;
 mod optional_moves;
 mod partition_moves;

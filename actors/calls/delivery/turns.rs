@@ -21,7 +21,7 @@ use tumen_core::entities::split_id;
 use tumen_core::overload::{LastResort, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId};
 
-pub(crate) use self::running::{CastInput, Handlers, Permission, Request};
+pub(crate) use self::running::{CastInput, Casts, Handlers, Permission, Request};
 use super::Delivery;
 use crate::caller::Caller;
 use crate::calls::cast_bursts::release_receiver;

@@ -80,6 +80,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        self_contained: Vec::new(),
         state_type: None,
         has_start: false,
         supervision,

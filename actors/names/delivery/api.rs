@@ -9,13 +9,13 @@ use tumen_core::names::{ActorAddress, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::ActorName;
 
-use super::messenger::{ChildRoute, LocalChild, LocalChildCall, Recipient};
+use super::messenger::{ChildRetry, ChildRoute, LocalChild, Recipient};
 use crate::caller::changes;
 use crate::calls::body::Body;
 use crate::names::Names;
 use crate::names::children::aliases;
 use crate::names::failure::NameFailure;
-use crate::partitions::router::CallOptions;
+use crate::partitions::router::{CallOptions, LocalCall, LocalRequest};
 use crate::task::boxed_in_place;
 use crate::transport::Deadline;
 
@@ -144,11 +144,11 @@ impl Names {
         self.parts.messenger.cast(to, message, body, options)
     }
 
-    /// Returns the child with this name, unless it is known not to run on this node. `route` keeps the result of the lookup.
+    /// Returns the child or shard, unless it is known not to run on this node. `route` keeps the result of the lookup.
     #[inline]
-    pub fn local_child<'a>(&self, route: &'a ChildRoute, name: &Name) -> Option<LocalChild<'a>> {
-        let child = self.parts.messenger.local_child(route, name)?;
-        self.parts.aliases.get(name).is_none().then_some(child)
+    pub fn local_child<'a>(&self, route: &'a ChildRoute, to: Recipient<'_>) -> Option<LocalChild<'a>> {
+        let child = self.parts.messenger.local_child(route, to)?;
+        self.parts.aliases.get(to.name).is_none().then_some(child)
     }
 
     /// Begins a call to a child on this node. `None`: nothing was sent, so use [`Self::call_for`].
@@ -156,12 +156,31 @@ impl Names {
     pub fn call_local(
         &self,
         child: &LocalChild<'_>,
+        request: LocalRequest<'_>,
+    ) -> Option<LocalCall<'_, ChildRetry>> {
+        self.parts.messenger.call_local(child, request)
+    }
+
+    /// Continues such a call after its attempt has failed.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`].
+    pub async fn recover_local(
+        &self,
+        attempt: LocalCall<'_, ChildRetry>,
+        error: CallError,
+        to: Recipient<'_>,
         message: MessageId,
-        body: &mut Body,
-        callers: CallChain,
-        deadline: Deadline,
-    ) -> Option<LocalChildCall<'_>> {
-        self.parts.messenger.call_local(child, message, body, callers, deadline)
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<Reply, NameFailure> {
+        self.parts.messenger.recover_local(attempt, error, to, message, body, options).await
+    }
+
+    /// Returns whether a test sheds a call to this child.
+    #[cfg(feature = "testing")]
+    pub fn explorer_sheds(&self, child: &Name, message: MessageId) -> bool {
+        self.parts.messenger.explorer_sheds(child, message)
     }
 
     /// Sends a cast to a child on this node.
@@ -172,11 +191,12 @@ impl Names {
     pub fn cast_local(
         &self,
         child: &LocalChild<'_>,
+        to: Recipient<'_>,
         message: MessageId,
         body: Body,
         options: &CallOptions,
     ) -> Result<(), Body> {
-        self.parts.messenger.cast_local(child, message, body, options.idempotent, options.within)
+        self.parts.messenger.cast_local(child, to.shard, message, body, options)
     }
 
     /// Calls one actor on one boot of a node, and never one of a later boot.

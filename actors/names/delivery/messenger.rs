@@ -46,7 +46,7 @@ pub(crate) use self::cast_batch::CastBatch;
 use self::dropped::{CastReceipt, DropReason, hosted_receiver};
 use self::frames::LINK_ACTOR;
 use self::links::{Link, Links};
-pub use self::local_child::{ChildRoute, LocalChild, LocalChildCall};
+pub use self::local_child::{ChildRetry, ChildRoute, LocalChild};
 use self::queue_task::run_queue;
 use self::sets::Sets;
 pub use self::sets::is_called_by_set;
@@ -422,6 +422,9 @@ impl Messenger {
             Some(target) => {
                 let queue = self.queue_of_shard(to.name, target)?;
                 let instance = self.shared.table.holder_of(&queue);
+                if instance.as_ref().is_some_and(|(_, holder)| holder.node == self.shared.me) {
+                    queue.handle_found_here();
+                }
                 (queue, instance)
             }
         };

@@ -89,6 +89,7 @@ pub(crate) fn worker_kind(
         mode: None,
         can_merge: false,
         streams_casts: false,
+        self_contained: Vec::new(),
         state_type: None,
         has_start: false,
         supervision: Supervision::new(),

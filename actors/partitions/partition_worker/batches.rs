@@ -199,7 +199,13 @@ impl PartitionWorker {
             let mut count = 1;
             let handled = match turn.function(worker, &CallChain::EMPTY) {
                 Some(function) => {
-                    self.call_casts(worker, slot, run, function, steps.shared_len_max(), &mut count)
+                    let horizon = self.lease_guard.horizon();
+                    turn.call_casts(worker, function, run, &mut count, |_, count| {
+                        count < steps.shared_len_max()
+                            && self.lease_guard.is_still_open(horizon)
+                            && slot.is_open()
+                            && !self.stop_signal.is_stopping()
+                    })
                 }
                 // An `async fn` for this arm would copy the handler's future once more for each cast.
                 None => {
@@ -223,9 +229,13 @@ impl PartitionWorker {
             let permission = self.permission_to_reply(slot, context.now);
             let has_succeeded = failure.is_none() && permission == Permission::Granted;
 
-            // In the sender's version of the program, a message may belong to another kind.
-            let is_own = |next| next == message || self.kind.messages.iter().any(|(own, _)| *own == next);
-            if !has_succeeded || context.now >= ends_at || !run.continue_run(is_own) {
+            // In the sender's version of the program, a message may belong to another kind, or not be `async`.
+            let is_numbered = run.is_numbered_run();
+            let may_follow = |next| match is_numbered {
+                true => worker.function_of(next).is_some(),
+                false => next == message || self.kind.messages.iter().any(|(own, _)| *own == next),
+            };
+            if !has_succeeded || context.now >= ends_at || !run.continue_run(may_follow) {
                 let reply = failure.map_or(Ok(Bytes::new()), |failure| Err(*failure));
                 return context.reply(run, permission.apply(reply));
             }
@@ -234,38 +244,6 @@ impl PartitionWorker {
             if steps.count(count, context.now) {
                 context.share_thread(&self.lease_guard).await;
             }
-        }
-    }
-
-    /// Runs up to `len_max` consecutive casts of one function, and counts them in `count`. Returns the result of the last one,
-    /// which the caller completes like a single cast.
-    ///
-    /// The others skip the precise clock. So the run stops as soon as the coarse clock ticks, or the worker may have to stop.
-    #[inline]
-    fn call_casts(
-        &self,
-        worker: &mut Box<dyn RunningWorker>,
-        slot: &WorkerSlot,
-        run: &mut Delivery,
-        function: FunctionIndex,
-        len_max: u32,
-        count: &mut u32,
-    ) -> Result<Option<Box<CallError>>, Interrupted> {
-        let message = run.message;
-        let turn = Turn::new(&self.supervised, message);
-        let horizon = self.lease_guard.horizon();
-        loop {
-            let failure = turn.call_cast(worker, function, run.take_cast())?;
-            let continues = failure.is_none()
-                && *count < len_max
-                && self.lease_guard.is_still_open(horizon)
-                && slot.is_open()
-                && !self.stop_signal.is_stopping()
-                && run.continue_run(|next| next == message);
-            if !continues {
-                return Ok(failure);
-            }
-            *count += 1;
         }
     }
 

@@ -12,6 +12,7 @@
 
 mod batch;
 mod cast_queue;
+mod numbered;
 mod run;
 
 use std::collections::BTreeMap;
@@ -35,7 +36,9 @@ use tumen_core::supervision::{ActorName, Role};
 
 use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
 use self::cast_queue::{CastQueue, QueuedCast};
+use self::numbered::NumberedRuns;
 use self::run::{FailedTry, RUN_LEN_MAX};
+use super::retry::RetryBackoff;
 use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
 use crate::caller::changes;
@@ -76,6 +79,7 @@ pub(super) struct Casts {
     budget: Arc<QueueBudget>,
     /// The remaining budget for batches in flight, in KiB.
     batch_room: Semaphore,
+    pub(super) numbered: NumberedRuns,
     stopped: CancellationToken,
     /// Mirrors `stopped`, and can be read without a lock.
     is_stopped: AtomicBool,
@@ -96,6 +100,8 @@ pub(super) struct LineId {
 struct Pace {
     batch_len: usize,
     run_len: usize,
+    /// Set while runs are returned, such as during a move.
+    backoff: Option<RetryBackoff>,
 }
 
 impl Cast {
@@ -116,6 +122,7 @@ impl Casts {
             bytes: AtomicUsize::new(0),
             budget,
             batch_room: Semaphore::new(BATCHES_KIB_MAX),
+            numbered: NumberedRuns::default(),
             stopped: CancellationToken::new(),
             is_stopped: AtomicBool::new(false),
             runtime: Handle::current(),
@@ -247,7 +254,7 @@ impl Router {
     #[cold]
     fn record_overflow(&self, id: LineId, method: MessageId, is_idempotent: bool) {
         let actor_tracker = self.shared.lease_guard.actor_tracker();
-        if !is_idempotent && self.lacks_streaming(id) {
+        if self.travels_alone(id, method, is_idempotent) {
             actor_tracker.record_unstreamed_overflow(&self.receiver_of(id), method);
         } else {
             actor_tracker.record_rejection(&self.receiver_of(id), None, method, Limit::Actor);
@@ -303,7 +310,7 @@ impl Router {
             casts.stopped.run_until_cancelled(self.finish_first_cast(id, failed)).await;
         }
 
-        let mut pace = Pace { batch_len: BATCH_LEN_MAX, run_len: RUN_LEN_MAX };
+        let mut pace = Pace { batch_len: BATCH_LEN_MAX, run_len: RUN_LEN_MAX, backoff: None };
         while !self.send_run_here(id)
             && let Some(first) = casts.first_or_end(id)
         {
@@ -319,7 +326,7 @@ impl Router {
             let sent = call_chain::caused_by(&first.cause, "cast", Box::pin(self.send_cast(first))).await;
             return self.end_first_cast(id, sent);
         }
-        if self.stream_run(id, &mut pace.run_len).await {
+        if self.send_run(id, first, pace).await {
             return;
         }
 

@@ -1,13 +1,20 @@
 //! Lets a test's [`Explorer`](crate::supervision::Explorer) shed a call, or lose its request or its reply.
 
+use bytes::Bytes;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, MessageId};
 
-use super::Router;
 use super::call::{Call, Target};
+use super::{CallOptions, Router};
 use crate::supervision::Loss;
 
 impl Router {
+    /// As [`Self::explore_call`], for a call on the local way.
+    pub fn explore_local(&self, target: Target<'_>, message: MessageId, loss: Loss) -> Option<CallError> {
+        self.shared.lease_guard.actor_tracker().explorer()?;
+        self.explore_call(&self.new_call(target, message, Bytes::new(), CallOptions::default(), None), loss)
+    }
+
     /// Returns the error of a call of the application that suffers this loss. Its caller can't tell a lost request
     /// from a lost reply.
     pub(super) fn explore_call(&self, call: &Call<'_>, loss: Loss) -> Option<CallError> {

@@ -4,24 +4,15 @@
 //! declines, and the sender takes the general way. A call that fails joins the general way too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::call::{FailedAttempt, Target};
-use super::{CallOptions, Router};
-use crate::call_chain;
+use super::{CallOptions, FailedLocalCall, LocalCall, LocalRequest, Router};
 use crate::caller::changes;
-use crate::calls::body::Body;
-use crate::calls::call_ids::OpenCall;
-use crate::calls::delivery::Delivery;
-use crate::calls::local_reply::LocalReply;
-use crate::calls::outcomes::CountedCall;
 use crate::calls::worker::DuplicateHandling;
-use crate::trace::Outcome;
-use crate::transport::Deadline;
 
 /// Is added to the partition's index in a route whose plain worker runs on another node.
 const REMOTE: u32 = 1 << 31;
@@ -35,18 +26,9 @@ const NOT_PLAIN: u32 = u32::MAX;
 #[derive(Debug, Default)]
 pub struct WorkerRoute(AtomicU64);
 
-/// The first attempt of a call to a worker on this node. If it is dropped, the worker learns that its caller has gone.
-#[allow(missing_debug_implementations, reason = "it is part of a future")]
-pub struct LocalWorkerCall<'a> {
-    router: &'a Router,
-    reply: LocalReply,
-    open: OpenCall<'a>,
-    counted: CountedCall<'a>,
-    deadline: Deadline,
-    table_changes: u32,
-    /// True if the call counts among the [`changes`] of the handler that makes it.
-    is_change: bool,
-}
+/// The router's count of table changes when a local call was sent.
+#[derive(Debug)]
+pub struct WorkerRetry(u32);
 
 impl WorkerRoute {
     /// Returns the lower half, unless the routing table has changed since the lookup.
@@ -64,14 +46,19 @@ impl Clone for WorkerRoute {
 }
 
 impl Router {
-    /// Returns the partition of a key, if a plain worker of this kind serves it on this node.
+    /// Returns the partition of a target, if a plain worker of this kind serves it on this node.
     #[inline]
-    pub fn local_partition(&self, route: &WorkerRoute, key: &[u8], kind: &str) -> Option<PartitionId> {
+    pub fn local_partition(
+        &self,
+        route: &WorkerRoute,
+        target: Target<'_>,
+        kind: &str,
+    ) -> Option<PartitionId> {
         let table_changes = self.shared.table_changes.load(Ordering::Acquire);
         let index = match route.index_at(table_changes) {
             Some(index) => index,
             None => {
-                let index = self.find_local_partition(key, kind)?;
+                let index = self.find_local_partition(target, kind)?;
                 route.0.store(u64::from(table_changes) << 32 | u64::from(index), Ordering::Relaxed);
                 index
             }
@@ -87,14 +74,21 @@ impl Router {
     }
 
     /// Returns the lower half of a route. `None`: the result may change before the routing table does.
-    fn find_local_partition(&self, key: &[u8], kind: &str) -> Option<u32> {
+    fn find_local_partition(&self, target: Target<'_>, kind: &str) -> Option<u32> {
         let kinds = &self.shared.kinds.users;
         if !kinds.iter().any(|it| !it.is_replicated() && it.name.as_str() == kind) {
             return Some(NOT_PLAIN);
         }
 
         let table = self.shared.routing_table.load();
-        let found = table.locate(key).ok()?;
+        let found = match target {
+            // The routing table would place an empty key, which the general way rejects.
+            Target::Key(key) | Target::SentKey(key) if !key.is_empty() => table.locate(key).ok()?,
+            Target::Partition(partition) if partition.group == GroupId::Users => {
+                table.primary_of(partition).ok()?
+            }
+            _ => return None,
+        };
         if *found.primary != self.shared.me {
             return Some(REMOTE + found.partition.index);
         }
@@ -103,19 +97,17 @@ impl Router {
         Some(found.partition.index)
     }
 
-    /// Puts a call into the inbox of a worker. `target` has the key for which [`Self::local_partition`] has set `route`.
-    /// `None`: nothing was sent, and `body` is unchanged.
+    /// Puts a call into the inbox of a worker. [`Self::local_partition`] has set `route` for `target`. `None`: nothing
+    /// was sent.
     #[inline]
     pub fn call_local(
         &self,
         route: &WorkerRoute,
         target: Target<'_>,
-        message: MessageId,
-        body: &mut Body,
-        options: &CallOptions,
-    ) -> Option<LocalWorkerCall<'_>> {
+        request: LocalRequest<'_>,
+    ) -> Option<LocalCall<'_, WorkerRetry>> {
         let shared = &*self.shared;
-        let (Target::Key(key) | Target::SentKey(key)) = target else { return None };
+        let message = request.message;
         let (kind, DuplicateHandling::AppliedTwice) = shared.kinds.of(GroupId::Users).lookup(message)? else {
             return None;
         };
@@ -128,78 +120,50 @@ impl Router {
         if shared.casts.has_queued(partition, kind) || !shared.lease_guard.admits_messages() {
             return None;
         }
-        let mut callers = call_chain::current();
-        if !callers.is_empty() {
-            callers.check_worker(&worker.kind, partition).ok()?;
+        if !request.callers.is_empty() {
+            request.callers.check_worker(&worker.kind, partition).ok()?;
         }
 
-        self.count_key(key, message);
-        let has_changes = changes::has_any();
-        if has_changes == Some(true) {
-            callers.set_begun();
+        if let Target::Key(key) | Target::SentKey(key) = target {
+            self.count_key(key, message);
         }
-        changes::add_call(options.is_repeatable());
+        let count = |deadline| self.count(Some(&shared.me.node), message, &[], deadline);
+        Some(self.begin_local(request, worker.receiver_key, count, |mut delivery| {
+            #[cfg(feature = "testing")]
+            if let Some(error) = self.explore_local(target, message, crate::supervision::Loss::Request) {
+                return (delivery.reject(error), WorkerRetry(table_changes));
+            }
 
-        let deadline = Deadline::after(options.within);
-        let counted = match shared.outcomes.begin_known(worker.receiver_key, deadline) {
-            Some(counted) => counted,
-            None => self.count(Some(&shared.me.node), message, &[], deadline),
-        };
-        let open = shared.call_ids.open(Some(&shared.me));
-
-        let mut delivery = Delivery::unsent(message, body.lend(), deadline.instant());
-        delivery.callers = callers;
-        delivery.call_id = Some(open.id);
-        delivery.arrived_at = Some(deadline.begun_at());
-        if matches!(target, Target::SentKey(_)) {
-            delivery.key = Some(Box::new(Bytes::copy_from_slice(key)));
-        }
-
-        let reply = worker.call(delivery);
-        let is_change = has_changes.is_some();
-        Some(LocalWorkerCall { router: self, reply, open, counted, deadline, table_changes, is_change })
-    }
-}
-
-impl LocalWorkerCall<'_> {
-    /// Polls for the reply. A plain message returns to `body`. [`Self::succeed`] or [`Self::recover`] must follow.
-    #[inline]
-    pub fn poll(&mut self, body: &mut Body, cx: &mut Context<'_>) -> Poll<Reply> {
-        self.reply
-            .poll(Some(&self.router.shared.timer), self.deadline, cx)
-            .map(|outcome| outcome.into_reply(body))
+            if let Target::SentKey(key) = target {
+                delivery.key = Some(Box::new(Bytes::copy_from_slice(key)));
+            }
+            (worker.call(delivery), WorkerRetry(table_changes))
+        }))
     }
 
-    /// Completes a call that has its reply.
-    #[inline]
-    pub fn succeed(self) {
-        self.open.finish();
-        self.router.durations().record_ended(Outcome::Ok, self.deadline);
-        self.counted.end(false);
-    }
-
-    /// Continues a call whose attempt has failed: retries it if that is safe and may help, and otherwise returns the error.
+    /// Continues a call whose local attempt has failed: retries it if that is safe and may help, and otherwise returns the
+    /// error.
     ///
     /// # Errors
     /// As [`Router::call`].
-    pub async fn recover(
-        self,
+    pub async fn recover_local(
+        &self,
+        attempt: LocalCall<'_, WorkerRetry>,
         error: CallError,
         target: Target<'_>,
         message: MessageId,
         body: Bytes,
         options: CallOptions,
     ) -> Reply {
-        let Self { router, reply, open, counted, deadline, table_changes, is_change } = self;
-        let mut call = router.new_call(target, message, body, options, None);
-        call.number = Some(open.id.number);
-        open.finish();
-        drop(reply);
+        let FailedLocalCall { id, counted, deadline, retry: WorkerRetry(table_changes) } = attempt.fail();
+        let mut call = self.new_call(target, message, body, options, None);
+        call.number = Some(id.number);
 
         // The retry waits for a table that is newer than `version`. If one has arrived since the attempt, it must not wait for another.
-        let version = router.routing_table().version();
-        let is_same_table = router.shared.table_changes.load(Ordering::Acquire) == table_changes;
+        let version = self.routing_table().version();
+        let is_same_table = self.shared.table_changes.load(Ordering::Acquire) == table_changes;
         let version = if is_same_table { version } else { Version(version.0.saturating_sub(1)) };
-        router.resume_call(&call, counted, FailedAttempt { error, version, deadline, is_change }).await
+        let is_change = changes::has_any().is_some();
+        self.resume_call(&call, counted, FailedAttempt { error, version, deadline, is_change }).await
     }
 }

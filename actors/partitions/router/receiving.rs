@@ -12,6 +12,7 @@ use tumen_core::partitions::reject_reason::{NEEDS_IDENTITY, NO_WORKER, RejectRea
 use tumen_core::partitions::request::{CallError, Header, MessageId, Reply};
 use tumen_core::partitions::session::erasure::ERASE;
 
+use super::received_runs::NUMBERED_RUN;
 use super::unregistered::DESCRIBE;
 use super::{LIST_WORKERS, Router, RunningWorkers, restores};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
@@ -51,7 +52,16 @@ impl Serve for Router {
                 continue;
             };
 
-            let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
+            let mut delivery = if message == NUMBERED_RUN {
+                let runs = &self.shared.received_runs;
+                let Some(run) = runs.admit(self.shared.me.boot, fence.partition, body, deadline, reply)
+                else {
+                    continue;
+                };
+                run
+            } else {
+                Delivery::remote(message, body, deadline, identity, reply)
+            };
             delivery.arrived_at = Some(arrived_at);
             if let Err(rejection) = delivery.unwrap_header() {
                 delivery.reply(Err(rejection));

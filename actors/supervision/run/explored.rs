@@ -2,11 +2,14 @@
 //! its last step.
 
 use std::any::Any;
+use std::future::ready;
 use std::sync::{Arc, OnceLock};
 
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{HandlerKind, Role};
 
 use super::{Guard, Interrupted, Run};
+use crate::supervision::SupervisedInstance;
 use crate::supervision::explorer::{Choice, CodeMoment};
 use crate::supervision::part::Part;
 use crate::task;
@@ -21,6 +24,34 @@ pub(super) struct Explored {
     /// True if the explorer has dropped the code. The explorer reports that itself.
     pub(super) is_dropped: bool,
     notes: OnceLock<Arc<dyn Any + Send + Sync>>,
+}
+
+/// The first step of a handler that could run as a function. The explorer chooses before the way is known.
+pub(in crate::supervision) struct FirstStep {
+    method: MessageId,
+    notes: OnceLock<Arc<dyn Any + Send + Sync>>,
+    choice: Option<Choice>,
+}
+
+impl SupervisedInstance {
+    /// Returns whether the explorer leaves the handler alone, so that it runs as in production. Otherwise its [`Run`]
+    /// carries out the choice.
+    pub(super) fn explore_function(&self, method: MessageId) -> bool {
+        let mut run = Run::new(self, HandlerKind::Message(method), ready(()));
+        let choice = run.guard.ask_explorer(Some(1));
+        let is_spared = choice.is_none();
+        let notes = std::mem::take(&mut run.guard.explored.notes);
+        *self.instance().first_step.lock() = Some(Box::new(FirstStep { method, notes, choice }));
+        is_spared
+    }
+
+    /// Lets the explorer drop the result of a function. Of several casts that run together, it sees only the first.
+    pub(super) fn explore_function_end(&self) -> Result<(), Interrupted> {
+        let Some(step) = self.instance().first_step.lock().take() else { return Ok(()) };
+        let mut run = Run::new(self, HandlerKind::Message(step.method), ready(()));
+        run.guard.explored.notes = step.notes;
+        run.guard.explore_end()
+    }
 }
 
 impl<F> Run<'_, F> {
@@ -43,7 +74,15 @@ impl Guard<'_> {
         }
 
         self.explored.steps = self.explored.steps.saturating_add(1);
-        let choice = self.ask_explorer(Some(self.explored.steps));
+        let is_own = |step: &mut Box<FirstStep>| self.activity == HandlerKind::Message(step.method);
+        let first_step = self.supervised.instance().first_step.lock().take_if(is_own);
+        let choice = match first_step {
+            Some(step) => {
+                self.explored.notes = step.notes;
+                step.choice
+            }
+            None => self.ask_explorer(Some(self.explored.steps)),
+        };
         self.explored.freezes = matches!(choice, Some(Choice::Freeze(_)));
         match choice {
             Some(Choice::Drop) => return self.drop_explored(),

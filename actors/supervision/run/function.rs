@@ -14,19 +14,20 @@ use crate::usage::Receiver;
 
 impl SupervisedInstance {
     /// Returns whether [`Self::run_function`] may run this method now. Otherwise the handler needs a [`Run`], because it may
-    /// have to wait for a permit or a thread, the node is looking for the cause of a crash, or a test injects faults.
+    /// have to wait for a permit or a thread, the node is looking for the cause of a crash, or a test injects a fault.
     #[inline]
     pub(crate) fn allows_function(&self, method: MessageId) -> bool {
         let actor_tracker = self.actor_tracker();
-        #[cfg(feature = "testing")]
-        if actor_tracker.explorer().is_some() {
-            return false;
-        }
-
-        !actor_tracker.threads().are_full()
+        let is_allowed = !actor_tracker.threads().are_full()
             && !actor_tracker.crashes().is_alert()
             && !actor_tracker.has_injector()
-            && actor_tracker.limits().of_method(method).is_none()
+            && actor_tracker.limits().of_method(method).is_none();
+
+        #[cfg(feature = "testing")]
+        if is_allowed && actor_tracker.explorer().is_some() {
+            return self.explore_function(method);
+        }
+        is_allowed
     }
 
     /// Runs the handler of a message. The caller has checked the lease and [`Self::allows_function`].
@@ -52,6 +53,11 @@ impl SupervisedInstance {
                 sample,
                 arrived_at,
             );
+        }
+
+        #[cfg(feature = "testing")]
+        if result.is_ok() && self.actor_tracker().explorer().is_some() {
+            self.explore_function_end()?;
         }
         result.map_err(|panic| self.record_panic(handler_kind, panic))
     }

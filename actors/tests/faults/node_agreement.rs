@@ -106,6 +106,7 @@ fn failing_kinds(tries: &Arc<Mutex<Vec<Instant>>>) -> Kinds {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        self_contained: Vec::new(),
         state_type: None,
         has_start: false,
         supervision: Supervision::new(),

@@ -229,24 +229,15 @@ impl NameClient {
         let MessageType { name, only_reads, .. } = encoded.message_type;
 
         #[cfg(feature = "testing")]
-        self.explore_overload(to.name, name)?;
+        if self.names().explorer_sheds(to.name, encoded.id) {
+            return Err(PublicCallError::Overloaded.into());
+        }
 
         let reply = self.call_encoded(to, encoded.id, encoded.body, options).await?;
         if only_reads && reply.is_ok() {
             changes::withdraw_call(options.is_repeatable());
         }
         ReplyBody::new(reply, encoding, name)
-    }
-
-    /// Fails if a test sheds this call.
-    #[cfg(feature = "testing")]
-    fn explore_overload(&self, child: &Name, message: &str) -> Result<()> {
-        let Some(explorer) = self.runtime().lease_guard().actor_tracker().explorer() else { return Ok(()) };
-        let loss = tumen_actors::supervision::Loss::Overload;
-        if explorer.loses(loss, &child_label(child), &format!("call {message}")) {
-            return Err(PublicCallError::Overloaded.into());
-        }
-        Ok(())
     }
 
     pub(crate) fn call_encoded<'a>(

@@ -1,4 +1,4 @@
-//! Messages for a child or a plain worker that runs on this node, and the calls of such workers.
+//! Messages for a plain worker, a child or a shard that runs on this node.
 //!
 //! ```text
 //!  message ─▶ LocalMessage ─▶ the actor's inbox ─▶ LocalValue ─ read_local ─▶ reply
@@ -8,23 +8,23 @@
 use std::future::poll_fn;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tumen_actors::caller::changes;
 use tumen_actors::calls::body::{Body, PlainBody};
 use tumen_actors::overload::queue_budget::Charge;
-use tumen_actors::partitions::router::{CallOptions, Cast, LocalWorkerCall, Target, WorkerRoute};
+use tumen_actors::partitions::router::{CallOptions, LocalCall, LocalRequest};
 use tumen_actors::{call_chain, trace};
-use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::wire::stable_hash;
 
-use super::calls::{EncodedMessage, ReplyBody, WorkerClient, read_reply};
+use super::calls::{EncodedMessage, ReplyBody, read_reply};
 use super::message_names::MessageSender;
+use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::message::plain::{into_plain, take_reply};
 use crate::message::{Message, MessageType, NamedMessage, encode_message};
-use crate::node::membership::unavailability::Explained;
 
 /// A message with field names, which is plain or encoded.
 pub(crate) struct LocalMessage {
@@ -45,15 +45,9 @@ pub(crate) struct LocalValue {
 }
 
 impl MessageSender {
-    /// Returns whether a message may take the local way. The general way handles old members, spans and idempotency keys.
+    /// Returns whether a message may take the local way. The general way handles spans and idempotency keys.
     #[inline]
-    pub(crate) fn sends_locally<M: Message>(&self, options: &CallOptions) -> bool {
-        // An explorer decides on the general way which messages it loses.
-        #[cfg(feature = "testing")]
-        if self.runtime().lease_guard().actor_tracker().explorer().is_some() {
-            return false;
-        }
-
+    pub(crate) fn sends_locally<M: Message>(options: &CallOptions) -> bool {
         !M::IS_BUILT_IN && options.idempotency_key.is_none() && !trace::is_enabled()
     }
 
@@ -124,86 +118,120 @@ pub(crate) fn read_local<R: DeserializeOwned + 'static>(value: Result<LocalValue
     }
 }
 
-impl WorkerClient {
-    /// Calls the worker of a key, whose partition is served on this node.
-    #[inline]
-    #[expect(clippy::manual_async_fn, reason = "an `async fn` would store its arguments twice")]
-    pub(crate) fn call_local<'a>(
-        &'a self,
-        key: &'a [u8],
-        route: &'a WorkerRoute,
-        mut prepared: PreparedLocal,
-        options: CallOptions,
-    ) -> impl Future<Output = Result<LocalValue>> + Send {
-        async move {
-            let message = match prepared {
-                Ok(ref mut message) => message,
-                Err(error) => return Err(*error),
-            };
-            let mut inherited = options;
-            self.partitions.check_served(|| self.partitions.partition_of(key))?;
-            self.partitions.inherit(&mut inherited)?;
-            inherited.idempotent |= message.message_type.is_idempotent;
+/// The steps of a local call in which workers and children differ.
+pub(crate) trait LocalWay<'a>: Send + Sync + 'a {
+    /// See [`LocalCall`].
+    type Retry: Send;
 
-            let target = if message.message_type.has_key { Target::SentKey(key) } else { Target::Key(key) };
-            let router = self.partitions.runtime().router();
-            let Some(mut call) = router.call_local(route, target, message.id, &mut message.body, &inherited)
-            else {
-                return Box::pin(self.call_prepared(key, Ok(message.encode()), options))
-                    .await
-                    .map(LocalValue::from);
-            };
+    fn partitions(&self) -> &'a PartitionClient;
 
-            let value = match poll_fn(|cx| call.poll(&mut message.body, cx)).await {
-                Ok(bytes) => {
-                    call.succeed();
-                    message.take_value(bytes)
-                }
-                Err(error) => {
-                    Box::pin(self.recover(call, error, key, message.encode(), inherited)).await?.into()
-                }
-            };
-            if message.message_type.only_reads {
-                changes::withdraw_call(inherited.is_repeatable());
-            }
-            Ok(value)
-        }
-    }
-
-    async fn recover(
+    /// Puts the call into the inbox. `None`: nothing was sent, and the general way finds the reason.
+    fn begin(
         &self,
-        call: LocalWorkerCall<'_>,
-        error: CallError,
-        key: &[u8],
+        request: LocalRequest<'_>,
+        message_type: MessageType,
+    ) -> Option<LocalCall<'a, Self::Retry>>;
+
+    /// Sends a call that has not begun, or that no handler has seen.
+    fn send_generally(
+        &self,
         message: EncodedMessage,
         options: CallOptions,
-    ) -> Result<ReplyBody> {
-        let reply = call.recover(error, message.target(key), message.id, message.body, options).await;
-        self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
-        ReplyBody::new(reply, Encoding::Named, message.message_type.name)
+    ) -> BoxFuture<'a, Result<ReplyBody>>;
+
+    /// Continues a call whose attempt has failed.
+    fn recover(
+        &self,
+        attempt: LocalCall<'a, Self::Retry>,
+        error: CallError,
+        message: EncodedMessage,
+        options: CallOptions,
+    ) -> impl Future<Output = Result<ReplyBody>> + Send;
+
+    /// Returns whether the general way can still deliver a call whose recovery has failed with this error.
+    fn can_deliver_after(&self, _: &Error) -> bool {
+        false
     }
 
-    /// Sends a cast to the worker of a key, whose partition is served on this node.
-    #[inline]
-    pub(crate) fn cast_local(
-        &self,
-        key: &[u8],
-        partition: PartitionId,
-        prepared: PreparedLocal,
-    ) -> Result<()> {
-        let LocalMessage { id, body, message_type, .. } = prepared.map_err(|error| *error)?;
-        let runtime = self.partitions.runtime();
-        runtime.router().count_key(key, id);
-        self.partitions.check_served(|| Ok(partition))?;
+    /// Returns the error with which a test replaces the reply.
+    #[cfg(feature = "testing")]
+    fn explore_reply(&self, _: &LocalMessage) -> Option<CallError> {
+        None
+    }
+}
 
-        let cast = Cast {
-            partition,
-            key: if message_type.has_key { Bytes::copy_from_slice(key) } else { Bytes::new() },
-            message: id,
-            body: Bytes::new(),
-            is_idempotent: message_type.is_idempotent,
-            cause: call_chain::cause(),
+/// Calls an actor that probably runs on this node.
+#[inline]
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would store its arguments twice")]
+pub(crate) fn call_local<'a, W: LocalWay<'a>>(
+    way: W,
+    mut prepared: PreparedLocal,
+    mut options: CallOptions,
+) -> impl Future<Output = Result<LocalValue>> + Send + use<'a, W> {
+    async move {
+        let message = match prepared {
+            Ok(ref mut message) => message,
+            Err(error) => return Err(*error),
         };
-        runtime.router().cast_body(cast, body).explained(runtime)
+        let Some(mut call) = begin(&way, message, &mut options) else {
+            return way.send_generally(message.encode(), options).await.map(LocalValue::from);
+        };
+
+        let reply = poll_fn(|cx| call.poll(&mut message.body, cx)).await;
+        #[cfg(feature = "testing")]
+        let reply = reply.and_then(|bytes| way.explore_reply(message).map_or(Ok(bytes), Err));
+        match reply {
+            Ok(bytes) => {
+                call.succeed();
+                withdraw_read(message.message_type, &options);
+                Ok(message.take_value(bytes))
+            }
+            Err(error) => {
+                Box::pin(recover(&way, call, error, message.encode(), options)).await.map(LocalValue::from)
+            }
+        }
+    }
+}
+
+/// Begins a call, and adapts `options` to the running handler. After `None`, they are unchanged.
+#[inline(always)]
+fn begin<'a, W: LocalWay<'a>>(
+    way: &W,
+    LocalMessage { id, body, message_type, .. }: &mut LocalMessage,
+    options: &mut CallOptions,
+) -> Option<LocalCall<'a, W::Retry>> {
+    let mut inherited = *options;
+    inherited.idempotent |= message_type.is_idempotent;
+    way.partitions().inherit(&mut inherited).ok()?;
+    way.partitions().check_not_restoring().ok()?;
+
+    let request = LocalRequest { message: *id, body, callers: call_chain::current(), options: &inherited };
+    let call = way.begin(request, *message_type)?;
+    *options = inherited;
+    Some(call)
+}
+
+async fn recover<'a, W: LocalWay<'a>>(
+    way: &W,
+    attempt: LocalCall<'a, W::Retry>,
+    error: CallError,
+    message: EncodedMessage,
+    options: CallOptions,
+) -> Result<ReplyBody> {
+    let deadline = attempt.deadline();
+    match way.recover(attempt, error, message.copy_without_key(), options).await {
+        Err(error) if way.can_deliver_after(&error) => {
+            let within = deadline.within().saturating_sub(deadline.elapsed());
+            way.send_generally(message, CallOptions { within, ..options }).await
+        }
+        result => result.inspect(|_| withdraw_read(message.message_type, &options)),
+    }
+}
+
+/// A call that has only read is no change of the handler that has made it.
+#[inline]
+fn withdraw_read(message_type: MessageType, options: &CallOptions) {
+    if message_type.only_reads {
+        changes::withdraw_call(options.is_repeatable());
     }
 }

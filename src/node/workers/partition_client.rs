@@ -221,7 +221,8 @@ impl PartitionClient {
     }
 
     /// Returns an error if the partition is lost.
-    fn check_not_lost(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
+    #[inline]
+    pub(crate) fn check_not_lost(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
         if !self.runtime.has_lost_partitions() {
             return Ok(());
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tumen::ChildSpec;
+use tumen::names::Restart;
 use tumen::testing::TestCluster;
 
 use super::application::Host;
@@ -17,7 +18,8 @@ async fn every_call_reaches_a_child_on_demand_that_keeps_stopping() {
             TestCluster::new(3).seed(seed).start(|node| node.partitions(1).register::<Host>()).await;
         let call = async |number: usize| {
             let node = cluster.node(number % 3);
-            let host = node.get_or_spawn_child_with::<Host>("host", (), ChildSpec::new()).await.unwrap();
+            let spec = ChildSpec::new().restart(Restart::Transient);
+            let host = node.get_or_spawn_child_with::<Host>("host", (), spec).await.unwrap();
             for _ in 0..5 {
                 host.visit_briefly().await.unwrap();
             }

@@ -72,6 +72,27 @@ impl Delivery {
     }
 }
 
+/// Casts that have arrived together: a worker's run, or a child's batch.
+pub(crate) trait Casts {
+    /// Begins the next cast, and passes it to `handle`.
+    fn begin_with<T>(&mut self, handle: impl FnOnce(CastInput<'_>) -> T) -> T;
+
+    /// If a cast of this type follows, completes the present one as succeeded, and returns true.
+    fn continue_with(&mut self, message: MessageId) -> bool;
+}
+
+impl Casts for Delivery {
+    #[inline(always)]
+    fn begin_with<T>(&mut self, handle: impl FnOnce(CastInput<'_>) -> T) -> T {
+        handle(self.take_cast())
+    }
+
+    #[inline(always)]
+    fn continue_with(&mut self, message: MessageId) -> bool {
+        self.continue_run(|next| next == message)
+    }
+}
+
 /// Whether a reply may be sent. An actor checks this after its handler, because the process may have frozen during the
 /// handler.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,17 +133,31 @@ impl Turn<'_> {
         handled
     }
 
-    /// The same for a cast that travels with others. Returns the handler's error.
+    /// Runs consecutive casts of this function while they succeed and `may_continue` accepts their number so far. Counts
+    /// them in `count`, and returns the error of the last one, which the caller completes like a single cast.
+    ///
+    /// The others skip the precise clock and the actor's own checks. So `may_continue` must fail as soon as either could
+    /// matter.
     #[inline(always)]
-    pub(crate) fn call_cast(
+    pub(crate) fn call_casts<H: Handlers>(
         self,
-        handlers: &mut impl Handlers,
+        handlers: &mut H,
         function: FunctionIndex,
-        CastInput { encoded, plain, key }: CastInput<'_>,
+        casts: &mut impl Casts,
+        count: &mut u32,
+        may_continue: impl Fn(&H, u32) -> bool,
     ) -> Result<Option<Box<CallError>>, Interrupted> {
-        let handler = || failure_of(handlers.call(function, Input::new(encoded, plain), key, true));
-        let failure = self.supervised.run_function(self.method, None, handler)?;
-        Ok(self.unless_kept(handlers, failure))
+        loop {
+            let failure = casts.begin_with(|CastInput { encoded, plain, key }| {
+                let handler = || failure_of(handlers.call(function, Input::new(encoded, plain), key, true));
+                self.supervised.run_function(self.method, None, handler)
+            })?;
+            let failure = self.unless_kept(handlers, failure);
+            if failure.is_some() || !may_continue(handlers, *count) || !casts.continue_with(self.method) {
+                return Ok(failure);
+            }
+            *count += 1;
+        }
     }
 
     /// Runs the handler. If the handler has to wait, `before_wait` first sends whatever the actor is withholding for

@@ -11,6 +11,7 @@ use super::AttemptResult;
 use super::arrivals::Inbound;
 use super::direct_casts::{DirectCast, Origin};
 use crate::calls::body::Body;
+use crate::calls::delivery::turns::{CastInput, Casts};
 use crate::calls::mailbox::Mailbox;
 use crate::names::delivery::queue::NameQueue;
 use crate::overload::queue_budget::{SHORT_QUEUE, queued_size};
@@ -140,6 +141,23 @@ impl CastBatch {
                 }
             }
         }
+    }
+}
+
+impl Casts for CastBatch {
+    #[inline(always)]
+    fn begin_with<T>(&mut self, handle: impl FnOnce(CastInput<'_>) -> T) -> T {
+        let (encoded, mut plain) = self.begin_next().into_parts();
+        handle(CastInput { encoded, plain: plain.as_mut(), key: None })
+    }
+
+    #[inline(always)]
+    fn continue_with(&mut self, message: MessageId) -> bool {
+        let follows = self.next_message() == Some(message);
+        if follows {
+            self.end(Ok(()));
+        }
+        follows
     }
 }
 

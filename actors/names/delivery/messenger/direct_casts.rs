@@ -80,6 +80,7 @@ impl Messenger {
             if holder.node != *me {
                 return self.cast_over_link(child, &mut cast, options.within);
             }
+            queue.handle_found_here();
             delivered = Some(self.cast_here(child, &mut cast, options.within)?);
             Some(())
         };

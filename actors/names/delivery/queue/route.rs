@@ -56,6 +56,14 @@ impl NameQueue {
         self.inner.lock().route = None;
     }
 
+    /// The general way has found a shard's instance on this node, so the next message tries the local way again.
+    #[inline]
+    pub(crate) fn handle_found_here(&self) {
+        if self.set.is_some() && !self.may_be_local() {
+            self.unbind();
+        }
+    }
+
     /// Locks the queue if its route is still valid.
     #[inline]
     pub(crate) fn lock_routed(&self, members_version: u64) -> Option<RoutedQueue<'_>> {

@@ -1,18 +1,20 @@
 //! Sends the casts for an unreplicated worker in [runs](crate::calls::cast_run), one run at a time.
 //!
 //! A run for this node goes straight into the mailbox, and its response triggers the next run, so it needs no task and
-//! no timer. If another node is lost, nobody knows how much of a run it has handled. So other nodes receive runs only
-//! if the casts can be retried, or their kind accepts that loss.
+//! no timer. If another node is lost, nobody knows how much of a run it has handled. So each cast has a [`Doubt`], which
+//! sets the window of its runs to other nodes.
 
 use tumen_core::ids::Version;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::routing::RouteError;
 
-use super::{Cast, LineId, RESPONSE_WITHIN, is_passing};
+use super::{Cast, LineId, Pace, RESPONSE_WITHIN, is_passing};
 use crate::calls::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd, RunReport};
-use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::delivery::Delivery;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::worker::{DuplicateHandling, WorkerKind};
 use crate::partitions::router::receiving::deliver_one;
+use crate::partitions::router::retry::RetryBackoff;
 use crate::partitions::router::{Router, Target};
 use crate::task;
 use crate::trace::{self, Outcome};
@@ -25,12 +27,37 @@ const RUN_BYTES_MAX: usize = 256 << 10;
 /// Bytes reserved for each cast of a new run, so that a run of short casts isn't copied as it grows.
 const PACKED_LEN_USUAL: usize = 32;
 
+/// What happens to casts whose run may have arrived, but whose report is lost. A run has only casts of one sort.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    /// They are idempotent, and are sent again.
+    Resend,
+    /// Their kind accepts that all of them are dropped.
+    DropAll,
+    /// Their sender [asks for the report](super::numbered) again.
+    AskAgain,
+    /// The cast is dropped, so it travels alone.
+    DropOne,
+}
+
 /// The first casts of a queue.
 struct Run {
-    first: Cast,
-    /// The others.
     packed: Vec<u8>,
     len: usize,
+}
+
+struct SentRun {
+    len: usize,
+    /// Version of the routing table that the run used.
+    version: Version,
+    report: Result<RunReport, RunFailure>,
+}
+
+/// Why a run has no report.
+enum RunFailure {
+    /// It has not reached its worker.
+    Returned(CallError),
+    InDoubt(DropReason),
 }
 
 /// The next step for the casts to a worker on this node.
@@ -135,50 +162,108 @@ impl Router {
         }
     }
 
-    /// Sends the next casts of a queue to their primary, if several may travel together. Returns whether any has
-    /// completed. `len_max` adapts to the number of casts that the worker takes in one run.
-    pub(super) async fn stream_run(&self, id: LineId, len_max: &mut usize) -> bool {
-        let casts = &self.shared.casts;
+    /// Sends the next casts of a queue to their primary as a run. Returns false if `first` has to travel as a call.
+    pub(super) async fn send_run(&self, id: LineId, first: &Cast, pace: &mut Pace) -> bool {
         let Some(kind) = self.plain_kind_of(id) else { return false };
-
-        // If the node is lost, a run is retried or dropped as a whole.
-        let may_follow = |first: &Cast, next: &Cast| {
-            first.size() <= RUN_BYTES_MAX
-                && first.is_idempotent == next.is_idempotent
-                && (first.is_idempotent || kind.streams_casts)
-        };
-        let Some(Run { first, packed, len }) = self.next_run(id, *len_max, may_follow) else { return false };
-        if len == 1 {
-            return false;
-        }
-
-        let mut body = Vec::with_capacity(first.size() + packed.len());
-        CastRun::pack(&mut body, first.message, &first.key, &first.body);
-        body.extend_from_slice(&packed);
-        let Ok(_room) = casts.batch_room.try_acquire_many(body.len().div_ceil(1024) as u32) else {
-            return false;
+        let doubt = self.doubt_of(kind, first.message, first.is_idempotent);
+        let is_alike = |next: &Cast| {
+            (next.message == first.message && next.is_idempotent == first.is_idempotent)
+                || self.doubt_of(kind, next.message, next.is_idempotent) == doubt
         };
 
         let deadline = Deadline::after(RESPONSE_WITHIN);
-        let call =
-            self.new_call(Target::Partition(id.partition), CAST_RUN, body.into(), first.options(), None);
-        let (version, Ok(pending)) = self.send_attempt(&call, None, deadline) else { return false };
+        let window = if first.size() > RUN_BYTES_MAX || doubt == Doubt::DropOne { 1 } else { pace.run_len };
+        let sent = match doubt {
+            Doubt::AskAgain => self.send_numbered_run(id, window, is_alike).await,
+            _ if window > 1 => self.send_unnumbered_run(id, first, window, is_alike).await,
+            _ => None,
+        };
+        let Some(SentRun { len, version, report }) = sent else { return false };
 
-        match read_report(pending.wait(deadline).await, len) {
+        let failed = match report {
             Ok(report) => {
                 let taken = report.succeeded + 1;
-                *len_max = RUN_LEN_MAX.min(2 * if taken < len { taken } else { *len_max });
-                if let Some(failed) = self.end_run(id, report, version, deadline) {
-                    self.finish_first_cast(id, failed).await;
+                pace.run_len = RUN_LEN_MAX.min(2 * if taken < len { taken } else { pace.run_len });
+                self.end_run(id, report, version, deadline)
+            }
+            Err(RunFailure::Returned(failure)) => Some(FailedTry { version, failure }),
+            Err(RunFailure::InDoubt(_)) if doubt == Doubt::Resend => return false,
+            Err(RunFailure::InDoubt(reason)) => {
+                (0..len).for_each(|_| self.end_first_cast(id, Err(reason)));
+                None
+            }
+        };
+        match failed {
+            // A retry as a call would be in doubt if the connection broke.
+            Some(FailedTry { version, failure }) if doubt == Doubt::AskAgain && is_passing(&failure) => {
+                let backoff = pace.backoff.get_or_insert_with(|| RetryBackoff::new(deadline.instant()));
+                if backoff.wait(self.versions(), Some(id.partition), version, &failure).await.is_some() {
+                    return true;
                 }
-                true
             }
-            Err(failure) if failure.maybe_changed() && !first.is_idempotent => {
-                (0..len).for_each(|_| self.end_first_cast(id, Err(DropReason::of(&failure))));
-                true
-            }
-            Err(_) => false,
+            Some(failed) => self.finish_first_cast(id, failed).await,
+            None => {}
         }
+        pace.backoff = None;
+        true
+    }
+
+    async fn send_unnumbered_run(
+        &self,
+        id: LineId,
+        first: &Cast,
+        len_max: usize,
+        is_alike: impl Fn(&Cast) -> bool,
+    ) -> Option<SentRun> {
+        let Run { packed, len } = self.next_run(id, len_max, is_alike).filter(|run| run.len > 1)?;
+        let _room = self.shared.casts.batch_room.try_acquire_many(packed.len().div_ceil(1024) as u32).ok()?;
+
+        let deadline = Deadline::after(RESPONSE_WITHIN);
+        let call =
+            self.new_call(Target::Partition(id.partition), CAST_RUN, packed.into(), first.options(), None);
+        let (version, pending) = self.send_attempt(&call, None, deadline);
+        let report = read_report(pending.ok()?.wait(deadline).await.into_reply(), len);
+        Some(SentRun { len, version, report })
+    }
+
+    async fn send_numbered_run(
+        &self,
+        id: LineId,
+        len_max: usize,
+        is_alike: impl Fn(&Cast) -> bool,
+    ) -> Option<SentRun> {
+        let casts = &self.shared.casts;
+        let (version, primary) = {
+            let table = self.routing_table();
+            let primary = table.primary_of(id.partition).map(|route| route.primary.clone());
+            (table.version(), primary.and_then(|primary| Ok((primary, table.fence_of(id.partition)?))))
+        };
+        let (to, fence) = match primary {
+            Ok((to, fence)) if to != self.shared.me => (to, fence),
+            Err(RouteError::NoPrimary(_)) => {
+                return Some(SentRun {
+                    len: 0,
+                    version,
+                    report: Err(RunFailure::Returned(CallError::NotReady)),
+                });
+            }
+            Ok(_) | Err(_) => return None,
+        };
+
+        let window = casts.numbered.take_window(id, to.boot);
+        let Run { packed, len } = self.next_run(id, window.min(len_max), is_alike)?;
+        // One cast needs no room, just as if it were a call. So a worker that never responds can't block the others.
+        let room = casts.batch_room.try_acquire_many(packed.len().div_ceil(1024) as u32);
+        let Run { packed, len } =
+            if room.is_ok() { Run { packed, len } } else { self.next_run(id, 1, |_| true)? };
+
+        let reply = self.send_numbered(id, fence, &to, &packed).await;
+        let report =
+            reply.map_or(Err(RunFailure::InDoubt(DropReason::NodeLost)), |reply| read_report(reply, len));
+        if report.as_ref().is_ok_and(|report| report.last.is_ok()) {
+            casts.numbered.widen(id, to.boot, window);
+        }
+        Some(SentRun { len, version, report })
     }
 
     /// Retries the first cast of a queue if that is safe and may help, and completes it.
@@ -198,24 +283,18 @@ impl Router {
         self.end_first_cast(id, sent);
     }
 
-    /// Packs the first casts of a queue. If there are none, removes the queue.
-    fn next_run(&self, id: LineId, len_max: usize, may_follow: impl Fn(&Cast, &Cast) -> bool) -> Option<Run> {
+    /// Packs the first cast of a queue, and the following ones that `is_alike` accepts.
+    fn next_run(&self, id: LineId, len_max: usize, is_alike: impl Fn(&Cast) -> bool) -> Option<Run> {
         let mut lines = self.shared.casts.lines.lock();
-        let mut casts = lines.get_mut(&id)?.encoded();
-        let Some(first) = casts.next() else {
-            drop(casts);
-            lines.remove(&id);
-            return None;
-        };
-
-        let others = casts.take(len_max - 1);
-        let packed = Vec::with_capacity(others.len() * PACKED_LEN_USUAL);
-        let mut run = Run { first: first.clone(), packed, len: 1 };
+        let casts = lines.get_mut(&id)?.encoded().take(len_max);
+        let mut run = Run { packed: Vec::with_capacity(casts.len() * PACKED_LEN_USUAL), len: 0 };
         let mut size = 0;
-        for cast in others {
-            size += cast.size();
-            if size > RUN_BYTES_MAX || !cast.cause.is_empty() || !may_follow(first, cast) {
-                break;
+        for cast in casts {
+            if run.len > 0 {
+                size += cast.size();
+                if size > RUN_BYTES_MAX || !cast.cause.is_empty() || !is_alike(cast) {
+                    break;
+                }
             }
             CastRun::pack(&mut run.packed, cast.message, &cast.key, &cast.body);
             run.len += 1;
@@ -239,11 +318,24 @@ impl Router {
         report.last.err().map(|failure| FailedTry { version, failure })
     }
 
-    /// Returns whether the worker is an unreplicated one on another node, whose kind doesn't stream its casts.
-    pub(super) fn lacks_streaming(&self, id: LineId) -> bool {
+    /// Returns whether such a cast goes to an unreplicated worker on another node, and can't join a run.
+    pub(super) fn travels_alone(&self, id: LineId, message: MessageId, is_idempotent: bool) -> bool {
         let table = self.shared.routing_table.load();
         let is_remote = table.fence_of(id.partition).is_ok_and(|fence| self.open_slot(fence).is_none());
-        is_remote && self.plain_kind_of(id).is_some_and(|kind| !kind.streams_casts)
+        let doubt = self.plain_kind_of(id).map(|kind| self.doubt_of(kind, message, is_idempotent));
+        is_remote && doubt == Some(Doubt::DropOne)
+    }
+
+    fn doubt_of(&self, kind: &WorkerKind, message: MessageId, is_idempotent: bool) -> Doubt {
+        if is_idempotent {
+            Doubt::Resend
+        } else if kind.streams_casts {
+            Doubt::DropAll
+        } else if self.shared.casts.numbered.are_understood() && kind.self_contained.contains(&message) {
+            Doubt::AskAgain
+        } else {
+            Doubt::DropOne
+        }
     }
 
     fn plain_kind_of(&self, id: LineId) -> Option<&WorkerKind> {
@@ -251,8 +343,11 @@ impl Router {
     }
 }
 
-/// Decodes the response to a run. An error concerns the whole run: either it has not reached its worker, or its
-/// response was lost.
-fn read_report(outcome: AttemptOutcome, len: usize) -> Result<RunReport, CallError> {
-    RunReport::decode(&outcome.into_reply()?, len).ok_or(CallError::Timeout { maybe_applied: true })
+/// Decodes the response to a run of `len` casts.
+fn read_report(reply: Reply, len: usize) -> Result<RunReport, RunFailure> {
+    match reply {
+        Ok(bytes) => RunReport::decode(&bytes, len).ok_or(RunFailure::InDoubt(DropReason::Interrupted)),
+        Err(failure) if failure.maybe_changed() => Err(RunFailure::InDoubt(DropReason::of(&failure))),
+        Err(failure) => Err(RunFailure::Returned(failure)),
+    }
 }

@@ -73,6 +73,7 @@ pub fn kinds() -> Kinds {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        self_contained: Vec::new(),
         state_type: None,
         has_start: false,
         supervision: Supervision::new(),

@@ -185,7 +185,7 @@ fn labels_of(receiver: &Receiver) -> [(&str, &str); 3] {
 
 fn put_problems(page: &mut Page, report: &ProblemReport) {
     page.family("tumen_actors_troubled", Kind::Gauge, "Actors that hang, fail or do not run.");
-    for it in &report.kinds {
+    for it in report.kinds.iter().filter(|it| it.trouble != Trouble::DelaysMove) {
         let ActorName { role, kind, .. } = &it.oldest.actor;
         page.sample(&[("role", role.as_str()), ("kind", kind), ("trouble", it.trouble.as_str())], it.actors);
     }

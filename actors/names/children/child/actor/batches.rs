@@ -16,7 +16,7 @@ use super::{Arrival, ChildActor, ChildInbox, ChildState, Crash, Next};
 use crate::calls::body::Input;
 use crate::calls::cast_bursts::CastSteps;
 use crate::calls::delivery::Delivery;
-use crate::calls::delivery::turns::{CastInput, Handlers, Permission, Request, Turn};
+use crate::calls::delivery::turns::{Handlers, Permission, Request, Turn};
 use crate::calls::kept_reply::KeptReply;
 use crate::calls::worker::FunctionIndex;
 use crate::names::children::child::ChildHost;
@@ -143,7 +143,14 @@ impl ChildActor {
             let mut count = 1;
             let handled = match turn.function(&state.host, &CallChain::EMPTY) {
                 Some(function) => {
-                    self.call_casts(state, casts, message, function, steps.shared_len_max(), &mut count)
+                    let horizon = self.lease_guard.horizon();
+                    turn.call_casts(&mut state.host, function, casts, &mut count, |host, count| {
+                        count < steps.shared_len_max()
+                            && self.lease_guard.is_still_open(horizon)
+                            && self.control.may_begin_handler()
+                            && !host.has_exit_request()
+                            && !self.tasks.has_news()
+                    })
                 }
                 None => {
                     let gate = turn.gate_without_caller(None);
@@ -182,43 +189,6 @@ impl ChildActor {
         }
         casts.free_slots();
         Ok(Next::Continue)
-    }
-
-    /// Runs up to `len_max` consecutive casts of one function, and counts them in `count`. Returns the result of the last one,
-    /// which the caller completes like a single cast.
-    ///
-    /// The others skip the precise clock and the turn of timers and tasks. So the run stops as soon as either could matter.
-    #[inline]
-    fn call_casts(
-        &self,
-        state: &mut ChildState,
-        casts: &mut CastBatch,
-        message: MessageId,
-        function: FunctionIndex,
-        len_max: u32,
-        count: &mut u32,
-    ) -> Result<Option<Box<CallError>>, Interrupted> {
-        let turn = Turn::new(&self.control.supervised, message);
-        let horizon = self.lease_guard.horizon();
-        loop {
-            let (encoded, mut plain) = casts.begin_next().into_parts();
-            let input = CastInput { encoded, plain: plain.as_mut(), key: None };
-            let failure = turn.call_cast(&mut state.host, function, input)?;
-
-            let continues = failure.is_none()
-                && *count < len_max
-                && casts.next_message() == Some(message)
-                && self.lease_guard.is_still_open(horizon)
-                && self.control.may_begin_handler()
-                && !state.host.has_exit_request()
-                && !self.tasks.has_news();
-            if !continues {
-                return Ok(failure);
-            }
-
-            casts.end(Ok(()));
-            *count += 1;
-        }
     }
 
     /// Records that a cast took `took`. `work` sums the expected duration of the waiting casts, which is used to admit
