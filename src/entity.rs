@@ -30,6 +30,8 @@
 //! [`#[tumen::entity]`](macro@crate::entity) documents the methods, hooks and calls of an entity. The macro implements
 //! [`Entity`], [`EntityHandler`] and [`EntityQuery`]. You can also implement these traits by hand, and register the
 //! entity with [`Builder::entity`](crate::Builder::entity).
+//!
+#![doc = include_str!("entity/rules.md")]
 
 mod address;
 mod handlers;

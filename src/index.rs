@@ -49,6 +49,8 @@
 //! tumen can't see changes outside the function's body, such as a change to a helper function or to a field's default.
 //! Declare such changes with `#[index(version = 2)]`. Otherwise tumen can detect them only by checking a sample, which
 //! can miss rare values.
+//!
+#![doc = include_str!("index/rules.md")]
 
 mod admin;
 mod asking;

@@ -1,5 +1,7 @@
 //! The traits behind the macros [`entity`](macro@crate::entity), [`child`](macro@crate::child) and
 //! [`worker`](macro@crate::worker). You need these traits only in code that is generic over actors.
+//!
+#![doc = include_str!("methods/versions.md")]
 
 pub(crate) mod advice;
 pub(crate) mod delivery;

@@ -13,6 +13,8 @@ use crate::error::{Error, Result};
 /// The state of a worker or an entity, as an earlier version of your application stored it.
 /// [`Replicated::migrate`](crate::worker::Replicated::migrate) converts a worker's stored state to the
 /// current type.
+///
+#[doc = include_str!("stored_state.md")]
 #[derive(Clone, Copy, Debug)]
 pub struct StoredState<'a> {
     pub(crate) bytes: &'a [u8],

@@ -113,9 +113,8 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// applied only once.
     ///
     /// # Errors
-    /// The changes are rolled back. The reminder fires again after 1 s, and then with doubling delays of up to 5
-    /// minutes. A periodic reminder keeps its regular times: retries are counted from the time at which it was due, and
-    /// stop when it is next due.
+    /// The changes are rolled back. The reminder is retried with delays from 0.25 s to 5 minutes. A periodic reminder
+    /// keeps its regular times, and is retried until it has had 5 attempts and the next run is due.
     fn on_reminder(
         &mut self,
         name: &str,
@@ -152,8 +151,9 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
 pub trait EntityHandler<M: Message>: Entity {
     /// Handles the message. The reply is sent once the changed state is as durable as the cluster's mode guarantees.
     ///
-    /// If the node fails before that, the handler runs again on the next primary, starting from the previous state. So
-    /// use [`EntityContext::send`] to change other entities, and make only calls that are safe to retry.
+    /// If the node fails before that, the handler runs again on the next primary, starting from the previous state. Its
+    /// calls to other entities and replicated workers take effect once if their parameters are the same. All its other
+    /// calls must be safe to retry.
     ///
     /// # Errors
     /// The entity's own changes are rolled back, and the caller receives the reason. A sent (durable) message is

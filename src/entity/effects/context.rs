@@ -53,6 +53,8 @@ use crate::node::{Node, OwnNode};
 /// | `finishes_in_place` | off | an attempt keeps running when its partition moves, and a stopping node waits for the attempt |
 ///
 /// An effect that emits events takes an [`EffectContextOf`](crate::EffectContextOf).
+///
+#[doc = include_str!("rules.md")]
 pub struct EffectContext {
     pub(super) id: EffectId,
     pub(super) key: String,

@@ -61,6 +61,8 @@ use crate::node::NodeCell;
 /// | `from_state` | off | the projection starts over with [`Change::State`], even if all events are still stored |
 /// | `enabled` | `true` | an expression that each node evaluates when it starts. If the result is `false`, the node acts as if the function had been removed |
 /// | `within`, `first_pause`, `longest_pause`, `concurrency` | | the same as for an [effect](EffectContext) |
+///
+#[doc = include_str!("projections.md")]
 #[doc(alias("projection", "CQRS", "read model", "fan-out"))]
 #[non_exhaustive]
 pub struct Projected<E: EntityEvents> {

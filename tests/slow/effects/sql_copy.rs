@@ -58,7 +58,7 @@ impl Database {
 fn the_guide_has_this_recipe() {
     let source = include_str!("sql_copy.rs");
     let recipe = &source[source.find("const TABLE").unwrap()..source.find("\ntype Row").unwrap()];
-    assert!(include_str!("../../../docs/guide/effects.md").contains(recipe));
+    assert!(include_str!("../../../docs/guide/projections.md").contains(recipe));
 }
 
 #[tokio::test]
