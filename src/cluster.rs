@@ -11,6 +11,8 @@
 //! }
 //! # }
 //! ```
+//!
+#![doc = include_str!("cluster.md")]
 
 pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};
 pub use tumen_core::cluster::configuration::ExpectedVersion;
