@@ -32,7 +32,7 @@
 //! Begin with the [concepts](manual::guide::concepts) and the [tutorial](manual::guide::tutorial) of the [manual].
 //!
 //! You don't need an actor to run an async function from your existing program on exactly one node. See
-//! [`Builder::singleton_task`] and [its guide](manual::guide::existing_program).
+//! [`Builder::singleton_task`] and [its guide](manual::guide::jobs).
 //!
 //! # Three kinds of actor
 //!
