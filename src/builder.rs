@@ -221,6 +221,9 @@ impl Builder {
     }
 
     /// Selects a built-in strategy: `balanced`, `rotation`, `consistent-hash` or `rendezvous`. See [`Config::strategy`].
+    ///
+    /// `balanced`, the default, gives each node its share of the partitions with the fewest moves. `consistent-hash` can
+    /// give some nodes far more than their share, and `rotation` moves nearly every partition when a node joins or leaves.
     #[doc(alias("consistent hashing", "rotation"))]
     pub fn strategy(self, name: impl Into<String>) -> Self {
         self.set_text("strategy", name.into())
@@ -460,7 +463,7 @@ impl<C> Builder<C> {
     ///
     /// The node requests the start once it is ready. If the singleton crashes or fails to start, even on its first
     /// start, the cluster restarts it with increasing backoff and never gives up. If you terminate the singleton, it
-    /// stays stopped until a node that declares it is restarted.
+    /// is paused until [`Admin::resume_singleton`](crate::Admin::resume_singleton).
     ///
     /// If a deploy changes the arguments, the singleton restarts gracefully once all nodes that declare it have the
     /// same new arguments. It keeps its schedules and its saved state.
@@ -473,6 +476,21 @@ impl<C> Builder<C> {
     /// let builder = builder.register::<Billing>().singleton::<Billing>("billing", "EUR".into());
     /// # Ok(()) }
     /// ```
+    ///
+    /// # A declaration that can't start
+    /// The cluster tries a new declaration once all nodes have it. The same rules apply to sets of shards.
+    ///
+    /// | Problem with the new declaration | What the cluster does |
+    /// |---|---|
+    /// | No node has the required labels | The cluster changes nothing until a node with those labels joins |
+    /// | Every instance has failed to start twice, and none has worked | The cluster reverts to the previous arguments, labels and number of shards. Calls wait meanwhile, up to their deadlines. It tries the new declaration again with the next release, or after `tumen actors restart kind KIND` |
+    /// | Some shards work, and others fail to start | The new declaration stays, because keys may have moved to the working shards. Health reports the others |
+    ///
+    /// If no instance works with the previous declaration either, the cause lies elsewhere, for example in a database
+    /// outage. The cluster then applies the new declaration permanently.
+    ///
+    /// If a deploy replaces all nodes at the same time, a node delays the first start by up to 10 s, until the new
+    /// declaration has taken effect.
     #[doc(alias("Cluster Singleton", "start_singleton"))]
     pub fn singleton<K: Child>(self, name: impl AsRef<[u8]>, args: K::Args) -> Self {
         self.singleton_with::<K>(name, args, ChildSpec::new())
@@ -518,8 +536,18 @@ impl<C> Builder<C> {
     /// state of `from`. Until then, this node's messages for `to` are delivered to `from`. If you roll the deploy back,
     /// the singleton gets its previous name back.
     ///
-    /// If both singletons are already running, `to` keeps running, and `from` is deleted with its schedules and its
-    /// saved state.
+    /// If both singletons are already running, `to` keeps running with its own state. If `from` has saved state, it keeps
+    /// running too, and the health check reports `actor_undeclared` until you remove it. Otherwise `from` is deleted with
+    /// its schedules.
+    ///
+    /// Messages in flight during the rename can fail with `NotFound`. A rename has further consequences:
+    ///
+    /// - The previous name stays reserved, so that a rollback or an older backup still finds the singleton. Once no
+    ///   builder mentions the previous name, you can free it with `tumen singletons remove FORMER`.
+    /// - The ids of scheduled runs change.
+    /// - Nothing is passed to `cx.handed()`.
+    /// - The singleton's children are terminated, because their names may be derived from the singleton's name. The
+    ///   cluster therefore postpones the rename while any of those children has saved state.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -579,6 +607,13 @@ impl<C> Builder<C> {
     ///
     /// tumen's routes take precedence, and [`Builder::start`] rejects a route that has the same path as one of them.
     /// You may use `/`, because the dashboard is also served at `/dashboard`.
+    ///
+    /// A request that matches one of tumen's paths never reaches your routes. For example, `/groups/{name}` hides your
+    /// `/groups/mine`. No version of tumen adds routes under `/api`.
+    ///
+    /// A route may have changed something before its error, so the response has `changed: null` and advises no retry. Only
+    /// a rejection keeps `changed` at `false`, and only if the route has made no call or cast that may have changed
+    /// something.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -652,6 +687,18 @@ impl<C> Builder<C> {
     ///     Ok(access.kind() == "cart" && access.key() == user_of(session).await?)
     /// });
     /// ```
+    ///
+    /// # Responses
+    /// | Case | Result |
+    /// |---|---|
+    /// | The request has a token whose role permits the request | The node serves the request, whatever the hook returns |
+    /// | The request has `send=true`, but you haven't called `Builder::allow_sending`, or the request's delay exceeds the maximum that you set there | 403 `forbidden`. The hook doesn't run |
+    /// | The request comes from a page whose origin is neither listed nor the node's own | 403 `foreign`. The hook doesn't run, so that page can't use your users' cookies |
+    /// | The hook returns `false` | 403 `forbidden`, even for a client on the node's own machine |
+    /// | The hook returns an error with a 4xx status | The client receives that error |
+    /// | The hook returns any other error, panics, or runs longer than the timeout of a call | 503. A request for events instead gets a stream with the single event `failed`, so that the browser reconnects |
+    ///
+    /// For a durable message, the hook runs when the message is stored, and not again when it is handled.
     pub fn authorize<F>(mut self, hook: impl Fn(Access) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<bool>> + Send + 'static,
@@ -734,6 +781,9 @@ impl<C> Builder<C> {
     /// If the function panics, the node logs the panic. If the name belongs to hosted actors, it is released and both
     /// actors keep running. A child cannot run without its name, so the child on the side that survives the merge keeps
     /// the name.
+    ///
+    /// A child that loses its name exits with `Reason::Conflict`. A hosted actor keeps running, and learns of the loss
+    /// from `HostedActor::lost_names`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

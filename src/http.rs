@@ -10,6 +10,32 @@
 //! adds tumen's routes to your own server.
 //!
 //! The body of every error response is JSON and says whether anything changed.
+//!
+//! # Connections
+//! A node accepts up to `http_connections` connections. The last eighth is reserved for short requests, so that long-lived
+//! streams can't occupy every connection. This applies both to tumen's routes and to yours.
+//!
+//! | Connections in use | A new request |
+//! |---|---|
+//! | more than 7/8 | gets 503 `overloaded` if it opens a WebSocket or a stream of server-sent events. The dashboard and `/events` still open |
+//! | more than 15/16 | is also limited to 1 s. After that second, a `GET` that has no response yet gets 503, and a streamed response is disconnected |
+//! | all | gets 503, unless it is for `/health`, `/ready`, `/health/cluster` or `/metrics` |
+//!
+//! If a `POST` returns events, send it with `Accept: text/event-stream`. Without that header, the node doesn't know in
+//! advance that the request opens a stream. A saturated node can then reject the request only after the handler has run,
+//! with 503 `stream_refused`.
+//!
+//! The node closes the connection of a client that makes no progress, which also terminates the client's stream or
+//! WebSocket.
+//!
+//! | The client | Its connection closes |
+//! |---|---|
+//! | has disappeared, so its operating system acknowledges nothing | after 40 to 45 s. On macOS and under `gVisor`, the operating system's own limit applies while data is in flight |
+//! | has a full socket buffer, and either reads nothing or has disappeared since the buffer filled | after 30 s for each 90 kB that the client has received, with a minimum of 30 s and a maximum of 3 minutes. On macOS and under `gVisor`, after 30 s |
+//!
+//! The second timeout varies because the client's operating system reports reads only in large steps, and the steps grow
+//! with the client's buffer. So a client that lags behind and reads less than about 3 kB/s can look like a client that
+//! reads nothing. After a fast download, that threshold can be about 12 kB/s.
 
 mod app;
 pub(crate) mod backup;

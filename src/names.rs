@@ -11,6 +11,26 @@
 //! child. It starts the child on another node only when the previous instance has certainly stopped. A node that is
 //! isolated from the majority pauses, and its children respond to no messages. A *singleton* is a child that is always
 //! restarted.
+//!
+//! # Order of messages
+//! Messages from one sender to one name arrive in order, and are never delivered twice. The exception is an
+//! `#[idempotent]` message, which may be redelivered, even after newer messages.
+//!
+//! Three errors guarantee that the child did not handle the message: `NotFound`, `QueueFull` and `Overtaken`. `Overtaken`
+//! means that tumen had to resend the message, but had already delivered a newer message.
+//!
+//! # Without the macro
+//! 1. Implement `Child`, and `Receive<M>` for each message type.
+//! 2. Register the messages with `.child::<C>(|c| c.receives::<M>())`, or with `receives_http`.
+//! 3. Send them through a `ChildRef`, or with `node.call_name` and `node.cast_name`.
+//!
+//! # A single node that joins an older cluster
+//! A single node joins an older cluster with the same name only if none of its partitions has responded to a request, and
+//! if it stores no metadata, saved state or configuration. The actors of the older cluster keep their names. On the
+//! joining node:
+//!
+//! - A conflicting singleton exits with `Reason::Dropped`, and other conflicting actors receive `Reason::Conflict`.
+//! - Children without a conflict restart with new fencing tokens, except for `Temporary` children, which exit.
 
 pub(crate) mod arguments;
 mod balance;

@@ -19,6 +19,49 @@
 //! node.admin().resize("orders", 16).await?;
 //! # Ok(()) }
 //! ```
+//!
+//! # Placement
+//! A node gets shards only if it has registered the set's kind, and has the set's required labels. If the set also prefers
+//! labels or a zone, the set runs on the eligible nodes that meet the most preferences.
+//!
+//! A new node gets its shards immediately, or after `rebalance_children_after` if you have set that. Shards can also be
+//! placed by load, or pinned to a node.
+//!
+//! If `move_child` would unbalance the sets, the cluster moves another shard in exchange. If no exchange is possible, the
+//! cluster rejects the move.
+//!
+//! You can't terminate a single shard. `terminate_child` rejects the request, and `Error::ignore()` from a shard's `start`
+//! counts as a failed start.
+//!
+//! By default, a shard is always restarted. If you limit its restarts and it exceeds the limit, calls for its keys fail
+//! until you restart the shard or change the set's declaration.
+//!
+//! # Deploys, pauses and restores
+//! | Event | What happens to the set |
+//! |---|---|
+//! | A deploy or a rollback changes the declared count | The set takes the new count, even if you have resized it. A paused set stays paused, and resumes with the new count |
+//! | A deploy changes the declared arguments | The shards restart with the new arguments, and the set keeps its count |
+//! | A deploy changes the set's name | The result is a different set, which doesn't have the saved state |
+//! | The shards can't start with the new count, arguments or labels | The set keeps its previous declaration |
+//! | The count is 0 | The set is paused. Calls and new casts fail with `NotRunning`, and casts that were already accepted wait |
+//! | A child or a hosted ractor actor already has the set's name | The set doesn't start, and the health check reports that. Conversely, no actor can take the name of an existing set |
+//! | A backup is restored | The set gets the count and the saved states from the backup. If the declared count has changed since the backup, the set then takes the declared count |
+//!
+//! # Mappings
+//! | `tumen::shards::Mapping` | How the index follows from the key's 64-bit XXH3 hash | A resize from 12 to 13 shards moves |
+//! |---|---|---|
+//! | `Ranges`, the default | `hash × count / 2⁶⁴`, as computed by `tumen::shards::index_of` | 50 % of the keys |
+//! | `Consistent` | jump consistent hashing | 8 % of the keys, all to the new shard |
+//!
+//! A set never changes its mapping, because each shard's saved state would then belong to different keys. To use a
+//! different mapping, declare a set with a new name. If a deploy declares a different mapping for an existing set, the set
+//! keeps its mapping, and the health check reports `actor_fails_to_start`. tumen also rejects a backup in which the set
+//! has a different mapping.
+//!
+//! # Messages during a resize
+//! - The sending nodes forward each unhandled message, in order, to the shard that now owns its key.
+//! - The sending nodes drop casts that address a removed shard by its index.
+//! - Calls from a shard to its own set fail, because the call and the resize would otherwise wait for each other.
 
 use std::fmt;
 use std::sync::Arc;

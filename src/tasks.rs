@@ -4,6 +4,42 @@
 //! See [`Context::spawn`](crate::Context::spawn) and [`Myself`]. To run a function on exactly one node without writing
 //! an actor, see [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`]. Such a function is
 //! a [`Job`], which operators can [list and control](crate::Admin::jobs).
+//!
+//! # Rare cases
+//! | Event | What happens |
+//! |---|---|
+//! | The task returns `Ok` | The owner keeps running. If `start` or `on_start` spawned the task, or if the task has run for a minute, the node logs `long-lived task returned` |
+//! | A handler spawns the task while the owner is stopping | `stopping()` completes immediately. The stop waits for this task too, within the time that is left. The stop doesn't wait for a task that a stop hook spawns |
+//!
+//! A `Watchdog` can take up to an eighth of its limit longer to detect a hang. A pause
+//! without a lease, or a frozen process, counts as at most an eighth of the limit. With `Watchdog::endless`, a task that
+//! returns `Ok` before it is asked to stop has failed too.
+//!
+//! An entity's tasks survive a rollback. If the entity is deleted, they are aborted without `stopping()`. If one fails,
+//! tumen activates the entity again, with a growing delay.
+//!
+//! # What work inherits from a call
+//! A call can carry a deadline, an identity and a trace. The table shows which of these are inherited by the work that the
+//! call's handler starts. An idempotency key is never inherited.
+//!
+//! | The handler starts | Deadline | Identity | Trace |
+//! |---|---|---|---|
+//! | a call that the handler awaits | the remaining time, if that exceeds `call_deadline` | yes | yes |
+//! | a task from `cx.spawn`, including its calls and messages | no | no | yes, for as long as the task runs |
+//! | a cast | no | no | yes |
+//! | a timer | no | no | yes, if the timer fires only once and wasn't set by another timer |
+//! | a sent message, which is durable | no | no | yes |
+//! | an effect, and its result | no | no | yes |
+//! | a message to a topic | no | no | yes in the handlers of `cx.forward`, unless the message is retained |
+//! | a task from `tokio::spawn` | no | no | yes, if you use `tumen::telemetry::in_trace(name, future)` |
+//! | a schedule, a child's start, a watcher of events, or a ractor actor | no | no | no |
+//!
+//! # Ractor actors without a lease
+//! | Actor | When the lease expires |
+//! |---|---|
+//! | An actor that has no actors below it | The actor pauses like a task, while its mailbox keeps filling. tumen drops the actor only if it has paused inside a handler. If another node takes over, only `post_stop` may still run |
+//! | An actor that has linked actors below it | All of these actors are killed without `post_stop`, and the child or owner restarts. Even an election can cause this. After a freeze, the actors can run briefly before they are killed. In a single-node cluster, the top actor pauses and the others keep running |
+//! | Unlinked actors, and tasks from `tokio::spawn` | They keep running |
 
 mod methods;
 pub(crate) mod myself;

@@ -55,6 +55,30 @@ impl<C> Builder<C> {
     /// let builder = builder.singleton_task("importer", move |cx| import(pool.clone(), cx));
     /// # }
     /// ```
+    ///
+    /// # Why two invocations don't overlap
+    /// - In a move, a drain or a restart, the next invocation begins only once the future is gone and its
+    ///   `cx.spawn_blocking` work has returned. If that takes longer than the stop time, health reports `actor_blocking`.
+    /// - A node that loses its lease pauses the function's future. Actors and threads that the function has started keep
+    ///   running.
+    /// - If the lease returns within 1 s, as it does after an ordinary election, the future resumes. Otherwise the node
+    ///   drops the future, at most 1.6 s after the lease expired.
+    /// - Another node can start the child only after that lease has expired. That node then waits 2.5 s before it calls
+    ///   the function. The child's status is `starting` meanwhile.
+    /// - The wait is skipped if the previous instance's node has reported its end, as after a move or after the function
+    ///   has returned.
+    /// - **If a job is still running when another node could start it, its process exits** with status 1, and logs why.
+    ///   That is 2.1 s after the node has lost its lease, or 1 s after it has stopped. An election, or a job that stops in
+    ///   time, never ends a process.
+    ///
+    /// Two invocations can still overlap while the process is frozen, or with `consistency = "available"`. When a frozen
+    /// process resumes, it drops the future as soon as it learns of the new instance, or after 1 s. If the process resumes
+    /// before its grace period is over, the future continues.
+    ///
+    /// # Changing the form of a job
+    /// A deploy can turn a sharded job into a singleton with the same name, or the reverse. The old form keeps running
+    /// until the last node that declares it has stopped. Each shard's saved state stays, so a rollback finds it again. A
+    /// `singleton_task` and a `scheduled_task` with the same name share one saved state.
     #[doc(alias = "leader election")]
     pub fn singleton_task<F, E>(
         self,

@@ -26,6 +26,9 @@ macro_rules! caller_methods {
         /// [deadline](Self::deadline) has passed. An HTTP client drops its call by closing the connection. If the
         /// message has no deadline, the future never completes.
         ///
+        /// A handler that abandons its work should return an error, because a reply that is sent at the deadline may still
+        /// reach the caller. The notification that a caller has dropped its call can be late or lost.
+        ///
         /// ```no_run
         /// # use tumen::prelude::*;
         /// # async fn render() -> String { String::new() }

@@ -74,6 +74,32 @@ impl Admin<'_> {
     /// `never_rebalanced`. It also doesn't move a child that is busy with long-running work, but such a child still
     /// counts in [`ChildBalance::to_move`].
     ///
+    /// # How children move
+    /// - **A rebalance first moves the children that have no long-running work.**
+    /// - **A busy child keeps serving**, and moves between two handlers. The calls in its mailbox go to the next instance.
+    /// - **A child stays while it has work in progress.** That means a pending later reply, an open stream, a scheduled
+    ///   run, or casts from a node that is gone. Tasks are asked to stop, as in any move. To let short work finish, the
+    ///   child may delay its next message by 0.2 s, at most once in 10 s.
+    /// - **One child of each kind moves first**, and the others follow once that child is running again. While that child
+    ///   isn't running anywhere, no further optional move takes place. For example, if your database is down and children
+    ///   can't start, a rebalance takes down only one child.
+    /// - **A rebalance skips a kind** while any child of that kind fails to start, and for 10 minutes after a child of
+    ///   that kind has lost its handover data. If the affected child was not the first of its round of moves, other nodes
+    ///   still finish the round. `tumen rebalance` then fails with the reason.
+    ///
+    /// Even in an optional move, calls have to wait for the `start` of the next instance, and for a second start if the
+    /// first one fails. So mark a kind as `never_rebalanced` if its start takes longer than half of your calls' timeout.
+    ///
+    /// With the setting `rebalance_children_after`, the cluster rebalances automatically among the nodes that have been
+    /// members for at least that long. The cluster checks every 10 s, and moves children if a node differs from its share
+    /// by more than 5 %. It moves only children that have existed for a minute, or since before the last membership
+    /// change, and only if those children are unevenly spread too. A short job is therefore never restarted by an
+    /// automatic rebalance, unless the nodes change.
+    ///
+    /// If moved children fail to start on a node, the cluster stops sending them there. After three consecutive failures,
+    /// the cluster cancels the remaining moves of that kind to that node. A node that is stopping or being drained sends
+    /// these children to other nodes instead, if there are any.
+    ///
     /// # Errors
     /// A child of a kind that should move is not running, or has lost its handover data. Earlier moves are not undone.
     pub async fn rebalance_children(self) -> Result<ChildBalance> {

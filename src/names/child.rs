@@ -112,6 +112,10 @@ pub trait Child: Sized + Send + 'static {
     /// [`STOP_WITHIN`](super::STOP_WITHIN).
     ///
     /// The method is not called if the child crashed or its node died. The next instance then receives nothing.
+    ///
+    /// Data of up to 16 KiB is stored with the child's name. Larger data stays in the memory of the previous node until
+    /// the next node has fetched it. If the previous node exits first, the child starts without the data, and the health
+    /// check reports `actor_state_dropped` for 10 minutes.
     fn on_handover(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = Option<Bytes>> + Send {
         let _ = cx;
         async { None }

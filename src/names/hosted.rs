@@ -137,6 +137,17 @@ impl Node {
     ///     Ok(())
     /// }
     /// ```
+    ///
+    /// # What ractor requires
+    /// - Each message type needs `impl ractor::Message`, so a type from another crate needs a wrapper type. `String`,
+    ///   numbers and `()` work as they are.
+    /// - To detect a hanging handler, tumen follows each message with a `SerializedMessage::Call` whose `variant` is `""`.
+    ///   A hand-written `ractor::Message::deserialize` must return an error for this probe. Otherwise your handler
+    ///   receives a message that nobody sent.
+    /// - A `ractor::pg` group spans all nodes if its messages derive `RactorClusterMessage`. tumen doesn't check the lease
+    ///   for these messages, and doesn't retry them. A message larger than 1 MiB can close the connection between two
+    ///   nodes. ractor's queues are unbounded, so a fast sender can exhaust its node's memory, although it doesn't delay
+    ///   leases.
     pub fn host<M: Message, T: ractor::Message>(
         &self,
         actor: &ActorRef<T>,

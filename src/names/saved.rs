@@ -51,6 +51,34 @@ impl<C> ChildContext<C> {
     /// # Ok(()) }
     /// ```
     ///
+    /// # Where the state is
+    /// A save is as durable as any other write, and at least as durable as in the mode `sync`. The state is metadata under
+    /// `tumen:saved/`, so any HTTP client with the role `read` can see it. If you delete that key, the next instance
+    /// starts without a state.
+    ///
+    /// # When the state ends
+    /// A *kept* state passes to the next child with the same name. A *dropped* state is deleted, and the health check
+    /// reports `actor_state_dropped`. What happens to a parent's state also happens to that of its children.
+    ///
+    /// | Event | The child's saved state and schedules |
+    /// |---|---|
+    /// | The child exceeds its restart limit, or its first start fails | are kept |
+    /// | The child runs on demand, and exits without a restart | are kept |
+    /// | The child's parent crashes because of `escalate_keeping_state()` | are kept |
+    /// | The parent starts the child again with different rules for crashes | are kept |
+    /// | The child's parent is missing after a data loss or a restore | are kept |
+    /// | The child is a shard, and its set is paused, shrinks, or waits for an upgrade | are kept |
+    /// | The child is a singleton, and is renamed | pass to the new name. The state of the singleton's children is kept |
+    /// | You call `terminate_child`, run `tumen children stop`, or purge or remove the child's set | are deleted, even if the child had already exited |
+    /// | Any other `Temporary` or `Transient` child exits without a restart, or its `start` returns `Error::ignore()` | are deleted |
+    /// | The child's parent crashes because of `escalate()` | are dropped, unless this child has `escalate_keeping_state()` |
+    /// | The parent starts a different kind under the child's name | are dropped |
+    /// | A singleton that has its own state is renamed to the child's name | are dropped |
+    /// | Two clusters merge, and both have state for the child | are taken from the surviving cluster |
+    /// | All replicas of the child's name directory are lost | are taken from a node that still knows them, or from the copy in the arbiter (an external tie-breaker) |
+    ///
+    /// If a single node joins an older cluster, the schedules of that node's children start over.
+    ///
     /// # Errors
     /// This instance has been replaced, the value is too large, or its type wouldn't read it back as it was
     /// written. In these cases, nothing was saved. After a timeout, the value may have been saved, but it never

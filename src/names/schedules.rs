@@ -81,6 +81,10 @@ impl<C: Child + ActorMethods> ChildContext<C> {
     /// [`Schedule::skip_if_later_than`] forbids that. This also applies once all dates of a cron expression have
     /// passed, which is not an error.
     ///
+    /// The schedule's progress is metadata under `tumen:schedules/`. Each run writes it twice, and every node receives
+    /// those writes. The progress lasts as long as the child's saved state, even if a later instance doesn't set the
+    /// schedule.
+    ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};
     /// # #[derive(Default)] struct Importer;

@@ -14,6 +14,10 @@ impl Node {
     /// Starts a child under a name, waits until it runs, and returns a reference with its methods. The cluster chooses the
     /// node, and always restarts the child. If several nodes start the same child, it runs only once.
     ///
+    /// If the child isn't running within `start_deadline`, the method returns `start_timeout`, but the cluster keeps
+    /// trying. A child that has started and exited again counts as started, unless it has called `cx.stop()` inside
+    /// `start`.
+    ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # #[derive(Default)] struct Importer;
@@ -137,6 +141,25 @@ impl<C> ChildContext<C> {
     /// let reader = cx.spawn_child::<Step>(format!("{}/read", cx.name()), ()).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Rare cases
+    /// | If the parent | Then its children |
+    /// |---|---|
+    /// | is terminated, exceeds its restart limit, or stops and is not restarted | are terminated after the parent, and their own children after them. The parent's `on_stop` can still call them |
+    /// | has exited, and a new child takes its name | are terminated anyway. The new child doesn't inherit them |
+    /// | is missing after a restore or an accepted loss | are terminated. To get them back, restore their name directories as well as the parent's |
+    ///
+    /// If a parent starts a running child again with different arguments or a different `ChildSpec`, the child restarts
+    /// with the new values. In two cases, a new child replaces the running child instead:
+    ///
+    /// - The new start changes the child's kind, its `all_for_one` setting, or whether the child escalates crashes.
+    /// - The child has children of its own, and neither the child nor any of its descendants has saved state. The
+    ///   descendants are terminated too, because they may depend on the child's previous arguments.
+    ///
+    /// If `tumen restore --replace` removes a child, the child's parent restarts, which lets the parent start the child
+    /// again.
+    ///
+    /// A parent can't adopt an existing child. Terminate the child, and let the parent start it.
     ///
     /// # Errors
     /// As [`Node::spawn_child`]. The name must be free, or belong to one of this parent's children, so a tree can't

@@ -83,6 +83,10 @@ impl ChildSpec {
     /// the cluster stops restarting it and releases its name. The health check then reports the child until you start
     /// it again or terminate it. With 0, the first crash is final. By default there is no limit.
     ///
+    /// A panic and `cx.fail` always count. Transient errors from tumen, such as `overloaded`, don't count when the child's
+    /// `start`, task or linked actor returns them. Neither does a failed start after a move, if the child can return to
+    /// its previous node. The count resets when the child's name directory gets a new primary.
+    ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3);
     /// ```
@@ -120,6 +124,9 @@ impl ChildSpec {
     /// no node matches, the child waits, the health check reports it, and its start returns [`Error::ChildWaits`]. An
     /// invalid label causes an error when the child is started.
     ///
+    /// A child's labels, its zone and the name of its placement may take 120 bytes in total. For example, `gpu` takes 7
+    /// bytes.
+    ///
     /// ```
     /// let spec = tumen::ChildSpec::new().requires("gpu").prefers("ssd").prefers_zone("eu-1");
     /// ```
@@ -156,6 +163,9 @@ impl ChildSpec {
     /// again. The crash counts only against the restart limit of the child that crashed. By default each child restarts
     /// alone.
     ///
+    /// The siblings run `on_stop`, but not `on_handover`, and `Temporary` siblings don't start again. A normal stop of a
+    /// `Permanent` child restarts its siblings too. A move, a failed start or an exit without a restart doesn't.
+    ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f<Step: Child<Args = ()>>(cx: &mut ChildContext<impl Child>) -> Result<()> {
@@ -175,6 +185,9 @@ impl ChildSpec {
     ///
     /// The parent restarts from scratch: **the saved state and schedules of its children are deleted**, and the health
     /// check lists these children. See [`Self::escalate_keeping_state`].
+    ///
+    /// The loss of the child's node escalates only if the child is `Temporary`. An escalated crash counts against the
+    /// parent's own restart limit, and can escalate further.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate();

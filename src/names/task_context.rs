@@ -77,6 +77,11 @@ impl<T> TaskContext<T> {
     /// Unless you declare [`task_ready_within`](crate::Builder::task_ready_within), a function also counts as working once it
     /// has run for 3 s.
     ///
+    /// A working instance is never stopped to be moved to a node on which the job's last start has failed, while it worked
+    /// elsewhere. Health names that node. The node gets its share again after its restart, after another instance has
+    /// worked there, or after `tumen actors restart kind NAME`. Failures on all nodes, as in an outage of a database,
+    /// count against none of them.
+    ///
     /// ```no_run
     /// # async fn connect() -> anyhow::Result<()> { Ok(()) }
     /// async fn consume(cx: tumen::tasks::TaskContext) -> anyhow::Result<()> {

@@ -209,7 +209,7 @@ impl TestClusterBuilder {
 
     /// Pauses tokio's clock, starts the nodes, and waits until they have settled. `setup` registers your
     /// application on a node, and runs each time a node starts. It may change the defaults, which are 8
-    /// partitions, up to three replicas, and mode `sync`.
+    /// partitions, up to three replicas, and mode `strong`.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -315,6 +315,9 @@ impl TestCluster {
     /// The same program and seed give the same hash, unless the application is itself nondeterministic. Sources of
     /// nondeterminism are `tokio::select!` without `biased;`, `tokio::sync::watch`, the order of a `HashMap`, threads,
     /// real clocks and random numbers.
+    ///
+    /// To find the first difference between two runs, compare their logs with the filter `tumen::testing=trace`. A change
+    /// of code or dependencies, tokio's `start_paused`, and tasks of an earlier cluster can change a run too.
     pub fn trace_hash(&self) -> u64 {
         let faults = self.state.lock().faults.join("\n");
         stable_hash(format!("{faults} {}", self.network.trace_hash()).as_bytes())

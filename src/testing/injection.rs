@@ -10,6 +10,9 @@ use crate::message::Message;
 
 /// A failure for [`TestCluster::inject`](super::TestCluster::inject). By default it affects every handler and hook of
 /// every actor in the application, on all nodes. Use its methods to narrow that down.
+///
+/// You can't inject failures into `Replicated::apply` or the hooks of hosted actors. `settle` and `random_fault` don't
+/// return while a worker fails to start on all nodes.
 #[derive(Clone, Debug)]
 #[must_use = "a failure does nothing until it is injected"]
 pub struct Injection {

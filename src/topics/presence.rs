@@ -28,6 +28,14 @@ const VALUE_LEN_MAX: usize = 1024;
 const CHANGES_MAX: usize = 1024;
 
 /// A room that lists who is online, each with a value of type `T`. Clones are cheap. See [`Node::presence`].
+///
+/// Each node lists only the entries of the nodes that it is connected to. If a process crashes, its entries are removed as
+/// soon as its connections close. If a node is frozen or isolated, its entries are removed after about 1.5 s, or after
+/// half the lease if that is longer. When such a node returns, its entries join again with the same ids and their latest
+/// values.
+///
+/// A starting node becomes ready only after it has received the presence entries and group members of the nodes that it is
+/// connected to. It waits up to 30 s for each of those nodes.
 pub struct Presence<T> {
     node: Node,
     name: Name,

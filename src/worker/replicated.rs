@@ -82,6 +82,12 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     ///
     /// If it panics on the primary, the change is not logged, and the worker restarts from the log. A replica on which it
     /// panics counts as unreadable until its node restarts.
+    ///
+    /// tumen compares the replicas that run the same executable, after a deploy and every few seconds while the worker is
+    /// in use. Once every node of a deploy has passed `/ready?replicas=all`, no failover changes a value. A node hashes at
+    /// most 2 MiB per second for this, and a state above 16 MiB only while its worker is idle, or for
+    /// `tumen partitions --verify`. A `TestCluster` immediately fails a handler that changes a state below 16 KiB without
+    /// `commit`.
     fn apply(&mut self, change: Self::Change);
 
     /// Returns whether a change may make the state larger. Default: `true`.

@@ -271,6 +271,10 @@ impl fmt::Debug for Access {
 /// `None` means that the client is unknown, so don't grant any permission for it. Sent (durable) messages, casts,
 /// effects, timers and tasks have no identity. Neither does a request that was authorised only by its token.
 ///
+/// In a worker's `apply`, in `on_activate` and in a read on a replica, the identity may or may not be set, so don't rely
+/// on it there. A retry with another identity is a new request, so a request can run twice during the deploy that first
+/// introduces identities.
+///
 /// ```no_run
 /// # use tumen::prelude::*;
 /// # async fn f() -> Result<()> {

@@ -19,6 +19,10 @@ impl Node {
     /// A request needs no token if your middleware has added a [`Role`](crate::http::Role) to it as an
     /// extension. Your server is responsible for TLS and for connection limits.
     ///
+    /// **Don't put a plain TCP proxy in front of a server without tokens**, because all its clients look local. tumen
+    /// can't see the calls that your server's own routes make, so there `Error::rejected` declares that nothing changed.
+    /// Return `Error::failed` after a change.
+    ///
     /// ```no_run
     /// # async fn serve(node: tumen::Node, app: tumen::axum::Router) -> std::io::Result<()> {
     /// let app = app.merge(node.http_routes("/tumen"));

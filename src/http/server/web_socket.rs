@@ -61,6 +61,36 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 ///     })
 /// }
 /// ```
+///
+/// # Close codes
+/// | Close code | Cause |
+/// |---|---|
+/// | 1000 | The handler has dropped its `Socket` |
+/// | 1001 | The client has not responded to a ping within `ping_every`, which is 20 s by default. If the client accepts no message for that long, the node drops the connection |
+/// | 1002, 1007 | A frame from the client is malformed, or a text frame is not valid UTF-8 |
+/// | 1008 | The hook, which runs again every 30 s, has denied the client or returned a different user. Only the hook can notice a logout, so check logins in the hook |
+/// | 1009 | A message exceeds 1 MiB. You can change this limit with `configure` |
+/// | 1012 | The node is shutting down. The client should reconnect to any node |
+/// | 1013 | The hook has failed. The client should reconnect |
+///
+/// **A client must wait for the node's close frame before it closes the TCP connection**, as the WebSocket protocol
+/// specifies. Otherwise the next frame from the node, even a ping, resets the connection, and the client's operating
+/// system discards the messages that it hasn't transmitted yet. If a client has to know that a message was handled, let
+/// your handler acknowledge the message.
+///
+/// A node that shuts down closes its sockets at random times within `stop_delay`, so that the clients don't all reconnect
+/// to the other nodes at the same moment. If `stop_delay` allows less than 1 ms per socket, the node waits for up to 2 s
+/// before it hands over its work.
+///
+/// # axum's own sockets
+/// axum's own `WebSocketUpgrade` also works. However, it checks neither the origin nor the login, keeps no identity, and
+/// sends no pings.
+///
+/// - Such a socket has no idle timeout. If a client disappears or reads nothing, `send` fails. A handler that sends
+///   nothing must wait in `recv` to notice that the client has disappeared.
+/// - `node.stopping()` returns when a shutdown begins, and the node rejects new sockets after `stop_delay`. Calls, watches
+///   and presence keep working until `node.ended()` returns. Your handler then has 0.2 s to send a close frame. After
+///   that, the node closes the connection, and terminates your streams of server-sent events.
 #[must_use = "the socket opens only if the route returns the response of `on_upgrade`"]
 pub struct SocketUpgrade {
     upgrade: WebSocketUpgrade,

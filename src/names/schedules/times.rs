@@ -21,6 +21,14 @@ const EXPRESSION_LEN_MAX: usize = 200;
 
 /// The times at which the schedule of a job, a child or an entity runs. A `Duration` converts to
 /// a period, and a `&str` to a cron expression.
+///
+/// | Event | What happens |
+/// |---|---|
+/// | A run's handler keeps its `ReplyTo` to reply later | The run lasts until the reply is sent, without a time limit, even if the schedule is set again. The health check reports the run once it has taken a minute and the next run is due |
+/// | All dates of a cron expression are in the past | The child still starts, and executes the last missed run once. A new schedule or `cx.cron` timer with such an expression never runs, and the node logs a warning |
+/// | The wall clock jumps forward | Within 5 s, the child treats the runs in the skipped interval as missed |
+/// | The wall clock is set back | A run that has finished never runs again. The node logs each step of more than 5 s. After a step back over several runs, it continues with the first due time that hasn't run. So a clock that was far ahead doesn't stall the schedule. Health reports a schedule that waits because all such times have run |
+/// | The network is partitioned, with `consistency = "available"` | Each side runs the schedule |
 #[derive(Clone, Debug)]
 pub struct Schedule {
     source: Source,
@@ -64,6 +72,41 @@ impl Schedule {
     /// ```
     /// let mondays = tumen::Schedule::cron("30 4 * * MON");
     /// ```
+    ///
+    /// # Rare syntax
+    /// | Example | When it runs |
+    /// |---|---|
+    /// | `*/15 * * * *`, `0/15 * * * *` | Every 15 minutes. A step without an upper bound continues to the field's last value, so `MON/2` means Monday, Wednesday, Friday and Sunday |
+    /// | `0 22-6 * * FRI-MON` | At every hour from 22:00 to 06:00 that falls on one of those days. Ranges wrap around in every field except the year |
+    /// | `0 0 */2 * MON`, `0 0 1/2 * MON` | On Mondays with an odd date. Both day fields must match if one of them begins with `*`, or is a step from the field's first value, such as `1/2` |
+    /// | `0 0 L * *`, `0 0 LW * *`, `0 0 15W * *` | On the last day of the month, on the last working day, and on the working day nearest to the 15th |
+    /// | `0 0 12 ? * 2-6 *` | Monday to Friday. In an expression with seven fields and a `?`, Sunday is 1, as in Quartz. However, if the weekdays contain a 0, which Quartz rejects, Sunday is 0 |
+    /// | `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly`, `@annually` | At the beginning of each hour, day, week, month or year |
+    ///
+    /// # Expressions that tumen rejects
+    /// A stored schedule that already has such an expression keeps running at the same times as before, with a warning.
+    ///
+    /// | Rejected expression | Reason | Use instead |
+    /// |---|---|---|
+    /// | `0 0 12 ? * 2-6`, `0 0 12 * * 2-6 *` | Libraries disagree on how these weekdays are numbered | `MON-FRI` |
+    /// | `0 0 9 1-7 * MON` | With a field for seconds, Spring needs both day fields to match, and Vixie cron only one | `0 0 9 1-7 * +MON` for both, `0 9 1-7 * MON` for either |
+    /// | `0 9 1-31 * MON` | One matching day field is enough, so `1-31` would make the schedule run daily, and `MON` would have no effect | `*` as the day of the month |
+    /// | `0 9 */20 * MON#2` | No day matches both fields | two schedules |
+    /// | `0 0 30 2 *` | No such date exists | |
+    /// | `*/90 * * * *` | The minutes restart at 0 each hour, so the schedule would run every 60 minutes instead of every 90 | a period |
+    ///
+    /// # Differences from other libraries
+    /// | Library | In that library | In tumen |
+    /// |---|---|---|
+    /// | robfig/cron | `0 0 */2 * MON` runs on odd dates, and also on Mondays | The expression runs only on Mondays with an odd date |
+    /// | robfig/cron | A fixed time doesn't run if daylight saving time skips its hour, and runs twice if its hour is repeated | The time runs once in both cases |
+    /// | Cronos | Both day fields must always match | One matching day field is usually enough. To require both, write `+` before the weekday |
+    /// | Cronos | With a step or `*`, a run in the skipped hour takes place afterwards. A range runs twice in the repeated hour | The skipped run doesn't take place, and the range runs once |
+    /// | Cronos | `L-3` (also in Quartz), `H`, `@every_second`, `@every_minute`, and `?` outside the day fields are accepted | These are rejected |
+    /// | Cronos | `*/60` as minutes, `*/24` as hours, `W` in a list, and a seventh field are rejected | These are accepted |
+    ///
+    /// # The log
+    /// The line `schedule set` is rate-limited. To see the suppressed lines, use the log filter `tumen::schedules=debug`.
     pub fn cron(expression: impl Into<String>) -> Self {
         Self { source: Source::Cron(expression.into()), policy: RunPolicy::DEFAULT }
     }

@@ -34,6 +34,9 @@ impl Admin<'_> {
     }
 
     /// Returns the job with this name, including its last ten runs. This is a local read.
+    ///
+    /// The history survives moves, restarts and an arbiter's takeover. The shards of a job share one history. All attempts
+    /// of one run share an entry, which shows the last attempt. Anyone with the role `read` can see the errors in it.
     pub fn job(&self, name: impl AsRef<str>) -> Option<Job> {
         JobSurvey::new(self.node).describe(&Name::new(name.as_ref()).ok()?)
     }
@@ -43,6 +46,9 @@ impl Admin<'_> {
     ///
     /// If the job's last run has failed, the attempt retries that run with its due time and id. Otherwise it is an
     /// extra run, which is due now and is not retried.
+    ///
+    /// If an extra run fails or is interrupted, the job is `failing` until a later run succeeds. Several requests that
+    /// wait together cause one attempt.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -90,6 +96,9 @@ impl Admin<'_> {
     ///
     /// The call waits for the function to stop, for up to the start deadline. If the function takes longer, the returned
     /// job has the state [`JobState::Stopping`].
+    ///
+    /// A paused job doesn't affect health, but appears in `tumen doctor` and in the metric `tumen_paused`. A scheduled job
+    /// that was failing before its pause is still reported until a run succeeds.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {

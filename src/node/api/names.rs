@@ -105,6 +105,10 @@ impl Admin<'_> {
     /// The next child with such a name resumes from them. [`Node::terminate_child`] deletes them, if you call it for
     /// that name or for one of its ancestors. This is a local read.
     ///
+    /// The reason `suspended` means that the child was terminated because of its parent, and `idle` that a child on demand
+    /// stopped itself. Kept states are included in backups, and count against the limit on metadata. When they fill a name
+    /// directory, no further child of any kind can save state there. The health check reports `directory_low` at 80 %.
+    ///
     /// ```no_run
     /// # fn f(node: tumen::Node) {
     /// for state in node.admin().kept_states() {

@@ -122,6 +122,8 @@ impl Node {
     /// for as long as the replica receives nothing from its primary. With a large `max_age`, replicas keep
     /// serving reads, even on both sides of a network partition.
     ///
+    /// While a replica is writing its whole state to disk, its reply can be older than the replica reports.
+    ///
     /// # Errors
     /// [`CallError::NotReady`](crate::CallError::NotReady): no replica is recent enough. For the other
     /// errors, see [`Node::call`].

@@ -63,7 +63,7 @@ pub struct Exploration {
 
 /// Runs a test with 30 seeds, each on a new three-node cluster, and injects the faults that tumen's guarantees allow.
 /// Nodes crash and freeze, calls time out or are shed, effects fail permanently, and work is interrupted, repeated or
-/// delayed. As in production, the nodes use the mode `async` unless `application` sets another mode.
+/// delayed. As in production, the nodes use the mode `strong` unless `application` sets another mode.
 ///
 /// `TUMEN_TEST_SEEDS=200` in the environment sets the number of seeds, and `TUMEN_TEST_SEED=7` runs only that one.
 ///
@@ -87,6 +87,32 @@ pub struct Exploration {
 /// .await;
 /// # }
 /// ```
+///
+/// # The faults
+/// A *step* is the code between two `.await`s. Each seed gives each step of your code its own probability of a fault.
+///
+/// | What can happen in a real cluster | How `explore` causes it |
+/// |---|---|
+/// | A handler runs again, or an actor loses its in-memory state | It interrupts your code before a step, or after the last step |
+/// | A call or a save has an unknown outcome | It returns a timeout, sometimes after applying the change and sometimes without applying it |
+/// | A call is shed | It returns `Overloaded` |
+/// | The in-memory state of a child (a supervised actor) differs from its saved state | It makes a save fail, and restarts the child before a later save can hide the difference |
+/// | An effect, a projection or a scheduled run is executed again | It drops the result of an attempt that has succeeded |
+/// | An attempt's request reaches the other system late | It abandons the attempt, but still runs the attempt's next step later. That step runs sooner if other code waits for 0.5 s, because that code may need a lock that the attempt still holds |
+/// | An instance that has been replaced still writes | It freezes a node after the node has checked its lease, until other nodes have taken over |
+/// | The mode `async` loses writes, or casts and topic messages are lost | It crashes, stops and isolates nodes, and breaks connections, either exactly at a step or shortly afterwards |
+/// | Messages overtake each other, and clocks differ | It delays steps and messages, and sets wall clocks up to 2 s ahead |
+///
+/// The cluster has 8 partitions unless you set another number. Normally only one node fails at a time. Half of the seeds
+/// give the nodes disks, and these seeds may also kill all nodes together. `explore` doesn't simulate a power failure on
+/// all machines, a paused virtual machine, or a takeover by an arbiter (an external tie-breaker).
+///
+/// A panic in a job of `tokio::task::spawn_blocking` fails the seed like any other panic. A panic on a thread from
+/// `std::thread::spawn` does not.
+///
+/// A seed can also use a task that your test has spawned before `explore`, such as a mock server or the connection of a
+/// Postgres client. Virtual time keeps running while the seed waits for real I/O, so such a seed sees additional timeouts
+/// and doesn't replay exactly.
 ///
 /// # Panics
 /// When awaited, it panics at the first seed in which the test or the application panics, a message becomes a dead
@@ -155,6 +181,10 @@ impl Exploration {
     ///   `attempts` or `retry_for` is limited.
     /// - With `false`, no effect fails permanently. Use this if your test expects every effect to succeed
     ///   eventually.
+    ///
+    /// The result handler then gets one of three errors: the other system has rejected the first attempt, all attempts
+    /// have timed out and none arrived, or all have timed out although the other system acted. These failures continue
+    /// until `end_faults` returns, so they also hit the last step of a saga.
     pub const fn exhaust_effects(mut self, exhausts: bool) -> Self {
         self.exhausts_effects = Some(exhausts);
         self

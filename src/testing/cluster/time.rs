@@ -37,6 +37,9 @@ impl TestCluster {
     /// While heartbeats are skipped, a drain or a change of settings makes no progress, and the timeout for removing a
     /// lost node doesn't advance.
     ///
+    /// Every firing costs real time, so a simulated day takes minutes if a timer fires every second. Replicas catch up and
+    /// idempotency keys expire only in the last 1.5 s, when heartbeats resume.
+    ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*, tumen::testing::TestCluster};
     /// # async fn f(cluster: TestCluster) -> Result<()> {

@@ -102,6 +102,10 @@ impl ExploredCluster {
     /// skipped time. Work that never finishes, such as a long poll whose result starts the next poll, is not
     /// a failure.
     ///
+    /// If an entity has started 1,000 effects of one kind since the faults stopped, `end_faults()` assumes that the chain
+    /// of effects is endless, and stops waiting for it. If your test has a longer chain that does finish, wait for its
+    /// last effect yourself.
+    ///
     /// # Panics
     /// The cluster doesn't [settle](TestCluster::settle). The method also panics if, after those 10 minutes,
     /// work from before this call is unfinished or any work keeps failing, unless you [allow
