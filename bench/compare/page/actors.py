@@ -22,7 +22,7 @@ HEADLINES = [
     ("calls/s to a worker on another node, one at a time", "remote", "calls-1"),
     ("calls/s to a worker on another node, 64 at once", "remote", "calls-64"),
     ("casts/s to a worker on another node", "remote", "casts"),
-    ("the same with [`stream_casts`](docs/reference/casts.md)", "remote", "streamed-casts"),
+    ("the same with [`stream_casts`](docs/guide/workers.md#casts)", "remote", "streamed-casts"),
 ]
 OVERLOAD_SETTING = """\
 The plot and the first four tables show one actor whose handler takes 10 ms, and a second, quiet actor beside it.
