@@ -6,6 +6,24 @@
 //!
 //! The unit of load is one handler that runs all the time. The tolerance, the price of a move and the base load are ideas of
 //! Databricks' Dicer.
+//!
+//! A node gives actors away if its load exceeds its fair share by more than 8 %. The share is calculated from the
+//! whole cluster, so a small group of labelled nodes may remain unbalanced. The 15 s of evidence start again whenever
+//! a measurement finds spare capacity on all nodes, so pools that hover at about 70 % may cause no move for minutes. A
+//! partition doesn't move while its handlers take more than 0.5 s on average.
+//!
+//! On a crowded node, handlers take longer because they wait for a connection pool or a thread. That makes their
+//! actors look heavier than they are. The cluster corrects for this by comparing the typical actor of each kind across
+//! nodes. The correction can be wrong in three cases:
+//!
+//! - If most actors of a kind on one node really are heavier than on other nodes, the cluster underestimates their
+//!   load.
+//! - Two actors on one node that each wait for a slow external service look as if they competed for one pool. The
+//!   cluster moves them apart.
+//! - If all nodes are crowded, no node shows how fast a handler could be, so all loads are overestimated. But the load
+//!   of a single actor always stays below 1.7. So if all nodes are overloaded, a hot actor looks too light compared
+//!   with the others, and the cluster may leave other actors on its node, or even add some. In that situation, add
+//!   nodes first.
 
 mod balancer;
 mod costs;

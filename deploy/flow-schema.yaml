@@ -1,4 +1,4 @@
-# Optional, beside fleet-arbiter.yaml; a cluster administrator applies it. See docs/reference/arbiters.md.
+# Optional, beside fleet-arbiter.yaml; a cluster administrator applies it. See docs/operations/fleet.md.
 # A busy API server otherwise queues the renewals of the Lease behind the slow requests of other workloads.
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: FlowSchema

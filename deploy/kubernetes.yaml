@@ -83,7 +83,7 @@ spec:
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
             # This value changes whenever the pod template changes, so that `actors=tried` also checks a new environment.
             - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['controller-revision-hash']" } } }
-            # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/zones.md.
+            # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/placement.md.
             - { name: TUMEN_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }

@@ -10,6 +10,8 @@
 //!
 //! [`SETTINGS`] lists all settings. The flags, the environment variables, the keys of the configuration file,
 //! their documentation and `GET /config` are all generated from the same table.
+//!
+#![doc = include_str!("config/rules.md")]
 
 use std::path::PathBuf;
 use std::time::Duration;

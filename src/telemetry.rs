@@ -3,6 +3,8 @@
 //!
 //! Spans are available without any feature. They have the target `tumen::trace` and the level trace. See
 //! docs/operations/watch.md.
+//!
+#![doc = include_str!("telemetry/metrics.md")]
 
 #[cfg(feature = "otlp")]
 pub(crate) mod otlp;

@@ -38,6 +38,8 @@
 //!
 //! If you implement [`Arbiter::copy_store`], your store also preserves the children when all nodes stop, as the
 //! built-in stores do.
+//!
+#![doc = include_str!("copy.md")]
 
 mod error;
 #[cfg(feature = "kubernetes")]

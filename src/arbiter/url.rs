@@ -12,6 +12,8 @@ use crate::address::Address;
 
 /// The value of [`Config::arbiter`](crate::config::Config::arbiter). When the URL is displayed, its user,
 /// password and parameters are omitted.
+///
+#[doc = include_str!("url.md")]
 #[derive(Clone)]
 pub struct ArbiterUrl {
     pub(crate) shown: String,

@@ -162,10 +162,9 @@ fn each_reason_is_shown_also_an_unknown_one_that_only_another_node_has() {
     let doctor = || bare().args(["doctor", "--http", &address]).output().unwrap();
     assert!(doctor().status.success(), "{:?}", doctor());
 
-    // The manual's table has a row for each reason.
-    let manual = include_str!("../../docs/reference/monitoring.md");
-    let table = manual.split("## ").find(|section| section.starts_with("Reasons of health")).unwrap();
-    let cells = table.lines().filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
+    // The runbooks' tables have a row for each reason.
+    let runbooks = include_str!("../../docs/operations/runbooks.md");
+    let cells = runbooks.lines().filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
     let codes: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(codes.len() > 40, "{codes:?}");
 

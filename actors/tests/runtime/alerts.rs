@@ -2,12 +2,10 @@
 
 const ALERTS: &str = include_str!("../../../deploy/alerts.yml");
 const RUNBOOKS: &str = include_str!("../../../docs/operations/runbooks.md");
-const REFERENCE: &str = include_str!("../../../docs/reference/monitoring.md");
 
-/// Returns the codes that the reference lists with this status.
+/// Returns the codes that the runbooks list with this status.
 fn codes(status: &str) -> Vec<&'static str> {
-    let (_, table) = REFERENCE.split_once("| Reason | Status | Meaning |").unwrap();
-    let rows = table.lines().skip(2).take_while(|row| row.starts_with('|'));
+    let rows = RUNBOOKS.lines().filter(|row| row.starts_with("| `"));
     let with_status = rows.filter(|row| row.split('|').nth(2).unwrap().contains(status));
     with_status.flat_map(|row| row.split('|').nth(1).unwrap().split('`').skip(1).step_by(2)).collect()
 }

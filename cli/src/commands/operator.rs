@@ -206,13 +206,28 @@ pub(super) enum OperatorCommand {
     Actors(actors::ActorsArgs),
     /// Show each node's supervision tree: actors and tasks with their mailboxes, messages, restarts and last errors.
     ///
-    /// Actors are grouped by kind, and those with problems come first.
+    /// Actors are grouped by kind, and those with problems come first. The trees `Owners` and `Shards` span all nodes,
+    /// and show children below their parents, and shards below their sets. An entity appears only while it is hanging
+    /// or failing.
+    ///
+    /// Restarts are counted since the node started, for a child on all nodes, and don't include moves and failed
+    /// starts. A node remembers the errors of the last 2,048 actors that failed. A task's error appears in the row of
+    /// the actor that spawned the task. tumen can't read the mailboxes of linked ractor actors.
     Tree(tree::TreeArgs),
     /// Show each node's utilisation, and the busiest actors, keys, methods and limits of the last 5 to 10 s.
     ///
     /// BUSY is the share of time spent in handlers, including the time that they await. WAIT is the mean time that a
     /// call is queued before its handler starts. At high throughput, the figures are estimated from samples. Run
     /// `watch tumen top` to refresh them continuously.
+    ///
+    /// FULL is the utilisation of the node's threads, of its CPUs or of its busiest concurrency limit, whichever is
+    /// highest. It rises up to 200 % while the node sheds calls: a node that receives 1,500 calls and admits 1,000
+    /// shows 150 %. RATE counts calls, queries, casts, sent messages and timers, but no hooks, tasks or effects. REFUSED
+    /// counts the calls and casts that were shed or expired in a queue. A method's BUSY is summed over all its actors,
+    /// so it can exceed 100 %.
+    ///
+    /// The output contains keys and the names of tenants, which can identify your users. Long names are shortened,
+    /// except with --json.
     Top(top::TopArgs),
     /// List or resize the concurrency limits that the application declares, or turn load shedding on or off.
     ///
@@ -224,6 +239,10 @@ pub(super) enum OperatorCommand {
     /// Remove deleted and replaced data from the files of all nodes, while the cluster keeps serving.
     ///
     /// Each node rewrites all its data. If any deleted data remains, the output lists it and the exit code is 1.
+    ///
+    /// The purge first waits for one call_deadline, and then erases the replies that are kept for retries. A call with
+    /// a longer deadline that is still waiting can then time out. A replica that is offline during the purge receives
+    /// its whole partition again when it returns.
     Purge(purge::PurgeArgs),
     /// Delete the stored data of an entity or a replicated worker that a deploy has removed.
     #[command(subcommand)]

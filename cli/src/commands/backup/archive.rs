@@ -5,6 +5,9 @@
 //! DIR/backup.json                                                  written last: a backup without it is incomplete
 //! DIR/incomplete.json                                              in its place, if data could not be read
 //! ```
+//!
+//! A byte that is not valid text is written as the character U+EF00 plus the byte's value. The field `checksum` of
+//! `backup.json` covers all its other fields, so whoever edits that file must remove the field.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -66,6 +66,15 @@ pub(crate) struct RestoreArgs {
     /// Restore only this entity, with its collections, schedules and idempotency keys, while the application keeps
     /// running. The command lists the entity's overdue schedules, and its messages and effects both in the backup and
     /// in the cluster.
+    ///
+    /// The entity's calls wait while the command searches all partitions for its messages, which takes up to one
+    /// call_deadline. If the search times out because very many messages are waiting, raise that setting. A partition
+    /// lists up to 6 MiB of messages, and only listed messages are dropped, so run the command again for the others.
+    ///
+    /// With --json, the list `left_out` has the messages that are not sent again, `unknown` those whose fate is in
+    /// doubt, and `waiting` all others. `unanswered` lists the partitions that didn't respond, or had too much to
+    /// list. In `schedules`, the fate of an overdue schedule is `present_kept`, `continues`, `never_runs` or
+    /// `runs_again`.
     #[arg(long, value_name = "KIND/KEY", group = "over_data", conflicts_with_all = ["overwrite", "without", "replace", "partition", "hold_effects"])]
     entity: Option<String>,
     /// With --entity: run the schedules that have become due since the backup. They may have run already.

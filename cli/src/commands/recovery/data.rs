@@ -28,6 +28,8 @@ pub(crate) enum DataCommand {
     ///
     /// The command reads only this node's replicas, which may lag behind the replicas on other nodes. Restore the
     /// result with `tumen restore`, and add --incomplete if data is missing.
+    ///
+    /// The command needs about twice as much memory as the size of copies.redb and the log segments.
     Salvage {
         #[command(flatten)]
         source: Source,

@@ -30,6 +30,10 @@ pub(crate) enum SetAsideCommand {
     ///
     /// The command does not restore messages, metadata, children or your own workers. Use `tumen data salvage` for
     /// those.
+    ///
+    /// An entity that has changed since the loss doesn't get its lost items back. A restored value can be stale if all
+    /// replicas have lost the end of their log, or the partition's state snapshot. After `cluster recover`, the
+    /// command knows the lost log entries only for the first 4,096 partitions.
     Restore(LostRowsArgs),
     /// Permanently delete quarantined data.
     ///

@@ -10,7 +10,7 @@ use super::{Finding, arbiter};
 /// Maximum number of named nodes that report the same.
 const REPORTERS_NAMED_MAX: usize = 8;
 
-const ADVICE: &str = "The manual's reference on monitoring explains each reason that health reports. If this one persists, read the nodes' logs.";
+const ADVICE: &str = "The manual's runbooks explain each reason that health reports. If this one persists, read the nodes' logs.";
 
 /// Returns the findings that say the same as a reason under another code.
 fn synonyms(code: &str) -> &'static [&'static str] {
