@@ -36,6 +36,8 @@
 //! The second timeout varies because the client's operating system reports reads only in large steps, and the steps grow
 //! with the client's buffer. So a client that lags behind and reads less than about 3 kB/s can look like a client that
 //! reads nothing. After a fast download, that threshold can be about 12 kB/s.
+//!
+#![doc = include_str!("http/routes.md")]
 
 mod app;
 pub(crate) mod backup;

@@ -28,6 +28,8 @@ mod output;
 mod paths;
 mod placement;
 mod recovery;
+#[cfg(test)]
+mod reference;
 mod replication;
 mod runtime;
 mod security;

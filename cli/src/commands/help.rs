@@ -5,7 +5,7 @@ use std::fmt::Write;
 use clap::Command;
 
 /// Each heading has its commands, each with a summary that fits on one line. `tumen COMMAND --help` has the details.
-const GROUPS: &[(&str, &[(&str, &str)])] = &[
+pub(super) const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Run tumen on this machine",
         &[
