@@ -6,6 +6,32 @@
 //!  a lane is silent       ── request ─▶ data lane, whose reply is the report
 //!  a connection is dead   ── its number ─▶ both lanes     a transfer fails alone; otherwise the session is replaced
 //! ```
+//!
+//! There are two timeouts:
+//!
+//! - A whole session may be silent for 1.5 s, or for half the lease if that is longer (`silence_limit`).
+//! - A single connection may stall for twice that time, counted from the first report of missing bytes. That is long
+//!   enough for TCP's retransmissions after 0.2, 0.6, 1.4 and 3 s.
+//!
+//! A stalled control lane also blocks a member's lease requests. If the member still responds on the data lane, the
+//! leader therefore starts the member's grace period only after the second timeout. Before a node closes a dead
+//! connection, it tells the peer over both lanes, so that the peer doesn't mistake the closed connection for a crash
+//! (`actors/transport/progress.rs`).
+//!
+//! | Connection | Proof of progress | Without that proof |
+//! |---|---|---|
+//! | the control lane, and its bypass connection in a program that uses `ractor::pg` | The reported bytes arrive | The session is replaced |
+//! | the data lane | The reported bytes arrive. An idle data lane carries a request every 5 s | The session is replaced |
+//! | a bulk connection | The reported bytes arrive, and the end of the stream arrives once the peer no longer reports the connection | The transfer fails, and the sender retries it |
+//! | a whole session, direct or relayed | Anything arrives within the silence limit | The session is closed, and the nodes reconnect or look for a relay |
+//! | a new connection to the cluster port | The handshake completes within 3 s | The connection is closed |
+//! | a connection attempt that is meant to prove a crash | It carries no data, and has a deadline | The crash is not proven |
+//! | ractor's own listener on loopback | None is needed, because no peer knows its address | Each connection is closed immediately |
+//! | an HTTP client or a WebSocket (`src/http/server/connection.rs`) | TCP acknowledgements, with keepalive probes while the connection is idle. A full socket must accept further bytes | The connection is closed |
+//! | the arbiter's record, in Postgres or Kubernetes | Each request gets a response within half a window | The next request opens a new connection |
+//! | the arbiter's copy | A read gets a response within half a window, and a write within one window | The next request opens a new connection |
+//! | the trace collector | Each export gets a response within 5 s | The next request opens a new connection |
+//! | a seed's HTTP port, and requests of the `tumen` command | Each request has a deadline | A node retries. The command fails |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -9,6 +9,35 @@
 //! runs where it arrives. Nothing is stored: after a change of members the next plan starts from the table.
 //!
 //! An [optional] move is sent to the child's node as an offer, and that node orders the move between two handlers.
+//!
+//! # The way of a move
+//!
+//! Each directory sees only a sixteenth of the children, so a directory only places children that are waiting for a
+//! node. Moves are planned by a *mover* (`actors/names/children/mover.rs`), which uses its node's table of all names.
+//!
+//! A node that is leaving moves its own children, because it knows its own shutdown deadline. All other automatic
+//! moves are made by the oldest node that is the primary of a directory.
+//!
+//! | | File | Step |
+//! |---|---|---|
+//! | 1 | `core/names/children/planner.rs` | Picks the children and their target nodes, based on the children's costs and the nodes' weights. An automatic rebalance considers only long-lived children (`planner/lasting.rs`) |
+//! | 2 | `core/names/children/pace.rs` | Runs as many moves concurrently as the target node can start without queueing. When a deadline is near, it begins all remaining moves |
+//! | 3 | `core/names/children/commands.rs` | `handle_move` logs `Stopping`, and notes the target node. The move order identifies one instance, so the mover can resend the order until the child is assigned |
+//! | 4 | `actors/names/children/start_gate.rs` | Delays the start if the child's kind has a limit on starts |
+//!
+//! An optional move must not interrupt work, so it has an extra step before step 3. The mover sends an *offer* to the
+//! child's node. If the child has no work, it pauses between two handlers (`actors/names/children/child/offers.rs`),
+//! and only then does its node send the move order. If no stop follows, the child resumes after 2 s.
+//!
+//! Partitions have optional moves too. The leader marks its request to release the partition as optional, and the node
+//! postpones the release while the partition has work (`actors/node/placement/deferred_releases.rs`). The leader moves
+//! one partition first, and moves the others once a node reports that the workers have started successfully
+//! (`core/cluster/placement/coordinator/moves/first_move.rs`).
+//!
+//! The state that a child hands over to its successor normally travels in the directory's log. A handover above 16 KiB
+//! bypasses the log, which then records only the node that has the data (`actors/names/children/handovers.rs`).
+//!
+//! Plans are never stored, and safety doesn't depend on them.
 
 mod balancing;
 mod by_load;

@@ -9,6 +9,10 @@
 //!
 //! A worker may return one message and still handle the next. So outside a [`run`] or a [`batch`], only one cast is in
 //! flight at a time, or else it could be overtaken.
+//!
+//! Casts to a name (`actors/names/delivery/queue.rs`) can all be in flight together, because a child that returns one
+//! message handles no later message. With this queue's rule they would be slower, and with theirs, casts to a worker
+//! would lose their order.
 
 mod batch;
 mod cast_queue;
