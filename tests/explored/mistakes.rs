@@ -63,7 +63,7 @@ catalogue! {
     clients::transfer_by_call, 0, "the money is all there";
     memory::timer_for_schedule, 0, "each hold ends";
     memory::state_only_handed_over, 0, "a ticket was given out twice";
-    memory::changed_before_save, 3, "each guest is on the list";
+    memory::changed_before_save, 11, "each guest is on the list";
     memory::cast_taken_for_delivered, 0, "each job is done";
     unnoticed::timer_panics, 0, "divide by zero";
     unnoticed::sent_message_panics, 0, "divide by zero";

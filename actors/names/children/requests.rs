@@ -188,6 +188,7 @@ impl Children {
         let request = Request::Job { name: name.clone(), order: JobOrder::SetPaused(true) };
         self.directories.send(&request, deadline).await?;
 
+        let deadline = deadline + self.stop_time_of(name);
         let is_stopping = || matches!(self.table.child_status(name), Some((_, ChildStatus::Stopping { .. })));
         while is_stopping() && !delays_stop_of(&child_label(name)) {
             tokio::time::timeout_at(deadline, watch.changed()).await.map_err(|_| NameFailure::NotVisible)?;

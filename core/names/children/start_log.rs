@@ -96,6 +96,11 @@ impl StartLog {
         self.unfit.get(&(kind.clone(), node.clone()))
     }
 
+    /// Returns whether a child of a kind has failed to start on this node, and it isn't known yet whether the node is at fault.
+    pub fn is_suspect(&self, kind: &Kind, node: &NodeBoot) -> bool {
+        self.episodes.get(kind).is_some_and(|episode| episode.failed_on.contains_key(node))
+    }
+
     /// Returns the kinds for which a node is unfit.
     pub fn unfit_kinds(&self, node: &NodeBoot) -> Vec<Kind> {
         self.unfit.keys().filter(|(_, unfit)| unfit == node).map(|(kind, _)| kind.clone()).collect()

@@ -54,6 +54,7 @@ impl Mover {
 
             let previous = std::mem::replace(&mut stayed, self.without_newcomers(members));
             let mut moves = self.plan_sets(&stayed).await;
+            self.hold_back_untried(&mut moves);
             if let Some(calm) = self.rebalance_after
                 && let Some(ages) = &mut ages
             {

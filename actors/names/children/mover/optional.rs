@@ -4,7 +4,8 @@
 //!  members that have stayed ─▶ idle children first ─▶ no unfit node ─▶ no kind with a child that runs nowhere ─▶ offers to the children
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -134,6 +135,36 @@ impl Mover {
         let start_log = self.table.start_log();
         moves.retain(|planned| {
             planned.order.to.as_ref().is_none_or(|to| start_log.unfit(&planned.kind, to).is_none())
+        });
+    }
+
+    /// A node on which no shard of a job works gets one as a trial, and the others only once that one works.
+    pub(super) fn hold_back_untried(&self, moves: &mut Vec<Move>) {
+        let jobs: Vec<Kind> = self.memory.lock().job_hosts.keys().cloned().collect();
+        if !moves.iter().any(|planned| jobs.contains(&planned.kind)) {
+            return;
+        }
+
+        // For each job and node that has a shard of it: whether any of these shards works.
+        let mut works: BTreeMap<(Kind, NodeBoot), bool> = BTreeMap::new();
+        for ChildFacts { name, spec, node, .. } in self.table.shard_facts() {
+            let Some(node) = node else { continue };
+            let is_running = matches!(self.table.child_status(&name), Some((_, ChildStatus::Running { .. })));
+            *works.entry((spec.kind.clone(), node)).or_default() |= is_running;
+        }
+
+        let start_log = self.table.start_log();
+        moves.retain(|planned| {
+            let Some(to) = planned.order.to.as_ref().filter(|_| jobs.contains(&planned.kind)) else {
+                return true;
+            };
+            match works.entry((planned.kind.clone(), to.clone())) {
+                Entry::Occupied(works) => *works.get(),
+                Entry::Vacant(untried) => {
+                    untried.insert(false);
+                    !start_log.is_suspect(&planned.kind, to)
+                }
+            }
         });
     }
 

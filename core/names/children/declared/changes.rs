@@ -10,7 +10,7 @@ use crate::names::children::commands::{fitting_hosts, missing_labels};
 use crate::names::children::permanently_failed::{self, PermanentlyFailed};
 use crate::names::children::shards::{self, SetCommand};
 use crate::names::registry::request::Request;
-use crate::names::{FencingToken, Name, Specification};
+use crate::names::{ChildStatus, FencingToken, Name, Specification};
 use crate::supervision::Trouble;
 
 /// Time that a version gets, however quickly its instances fail. Waiting calls outlast it.
@@ -119,6 +119,17 @@ impl Review<'_> {
             true => self.memory.shards.get(..present.wanted as usize)?,
             false => std::slice::from_ref(name),
         };
+        // If an upstream service admits the shards one by one, the first to work has usually failed before.
+        let is_starting = |child| {
+            let claim = facts.records.claim(child);
+            claim.is_some_and(|it| {
+                it.child().is_some_and(|it| matches!(it.status, ChildStatus::Starting { .. }))
+            })
+        };
+        if is_set && children.iter().any(is_starting) {
+            return None;
+        }
+
         let mut first_error = None;
         for child in children {
             let error =
