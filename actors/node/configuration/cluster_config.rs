@@ -10,7 +10,7 @@
 //! Messages on `control` only report a write, and have no effect on it. A write with an unknown outcome is sent again
 //! automatically. Voters recognise it by its id, so that they carry it out only once.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,6 +24,7 @@ use tumen_core::cluster::configuration::{
 };
 use tumen_core::cluster::consensus::control::{Command, CommandOutcome, ControlState};
 use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{ClusterId, ConfigVersion, NodeName};
 use tumen_core::partitions::request;
@@ -80,11 +81,20 @@ pub(crate) struct ClusterConfig {
     pub(crate) store: ConfigStore,
     /// True if this node has received everything that a leader announced since the node started.
     is_up_to_date: AtomicBool,
+    freshness: Mutex<Freshness>,
     /// Version of the last change that this node announced as the leader. `None`: it does not lead.
     announced_version: Mutex<Option<ConfigVersion>>,
     /// Reported writes that this voter has not applied yet.
     unacked_writes: Mutex<UnackedWrites>,
     write_queue: Arc<WriteQueue>,
+}
+
+/// Whether this node has all writes from before its start. A deposed leader may still retain an older announcement.
+#[derive(Default)]
+struct Freshness {
+    /// The nodes whose announcements this node has caught up with, until it is fresh.
+    followed: BTreeSet<NodeName>,
+    is_fresh: bool,
 }
 
 /// Why a write to the cluster's configuration returned no version.
@@ -161,6 +171,7 @@ impl ClusterConfig {
             view,
             store,
             is_up_to_date: AtomicBool::new(false),
+            freshness: Mutex::default(),
             announced_version: Mutex::default(),
             unacked_writes: Mutex::default(),
             write_queue: Arc::default(),
@@ -178,8 +189,27 @@ impl ClusterConfig {
         self.is_up_to_date.load(Ordering::Relaxed) && self.store.cluster() == Some(cluster)
     }
 
+    /// Returns true if this node has all writes from before its start. `snapshot` must list this boot, so that its leader
+    /// has led since then.
+    pub(crate) fn is_fresh(&self, snapshot: &Snapshot) -> bool {
+        let mut freshness = self.freshness.lock();
+        if freshness.followed.contains(&snapshot.leader) {
+            *freshness = Freshness { followed: BTreeSet::new(), is_fresh: true };
+        }
+        freshness.is_fresh && self.is_up_to_date(snapshot.cluster)
+    }
+
+    fn handle_caught_up(&self, leader: &NodeName) {
+        let mut freshness = self.freshness.lock();
+        if !freshness.is_fresh {
+            freshness.followed.insert(leader.clone());
+        }
+        self.is_up_to_date.store(true, Ordering::Relaxed);
+    }
+
     /// Forgets the configuration, because this node has left its cluster.
     pub(crate) fn forget(&self) {
+        *self.freshness.lock() = Freshness::default();
         self.is_up_to_date.store(false, Ordering::Relaxed);
         self.identity.client_writes.forget();
     }
@@ -436,7 +466,7 @@ impl ClusterConfig {
         if let Err(error) = self.hub.retain(&config_topic(), frame) {
             tracing::warn!(%version, %error, "configuration change not announced, other nodes request it instead");
         }
-        self.is_up_to_date.store(true, Ordering::Relaxed);
+        self.handle_caught_up(&self.me);
     }
 
     /// Handles a leader's announcement. Returns its version if this node misses changes.
@@ -462,7 +492,7 @@ impl ClusterConfig {
             store.set_empty(announcement.cluster);
         }
         if store.cluster() == Some(announcement.cluster) && store.version() >= announcement.version {
-            self.is_up_to_date.store(true, Ordering::Relaxed);
+            self.handle_caught_up(&message.publisher.node);
             return None;
         }
         Some(announcement.version)

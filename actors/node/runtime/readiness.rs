@@ -132,7 +132,7 @@ impl Runtime {
                 .unwrap_or_else(|| "it has not written the arbiter's record yet".to_owned());
             return Err(NotReady::NoLease(reason));
         }
-        if !parts.configuration.is_up_to_date(snapshot.cluster) {
+        if !parts.configuration.is_fresh(&snapshot) {
             return Err(NotReady::NoConfiguration);
         }
         let table = parts.runtime.names.table();
