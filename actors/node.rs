@@ -25,13 +25,13 @@
 pub(crate) mod arbiter;
 mod assembly;
 pub(crate) mod backup;
-mod capacity_waits;
 pub(crate) mod configuration;
 pub(crate) mod consensus;
 pub(crate) mod deploys;
 pub(crate) mod health;
 mod lifecycle;
 pub(crate) mod membership;
+mod overload;
 mod parts;
 pub(crate) mod placement;
 pub(crate) mod recovery;
@@ -41,7 +41,6 @@ mod stopping;
 mod supervision;
 
 pub use self::arbiter::arbitration::reverting::NotReverted;
-pub use self::capacity_waits::CapacityWait;
 pub use self::configuration::cluster_config::{ConfigFailure, ConfigWriteStep};
 pub use self::configuration::settings::{
     ArbiterSettings, SeedDiscovery, Settings, StrategyFactory, TransportFactory,
@@ -51,5 +50,6 @@ pub use self::health::events::Event;
 pub use self::lifecycle::StartError;
 pub use self::membership::join_blockers::RivalCluster;
 pub use self::membership::members_store::MembersRecord;
+pub use self::overload::capacity_waits::CapacityWait;
 pub use self::recovery::recovering::{NotRecovered, Recovered, Survey};
 pub use self::runtime::{NODE_DOWN_FOR, NotReady, Runtime, Uninformed};

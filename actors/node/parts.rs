@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::NodeBoot;
 
 use super::arbiter::record::Arbitration;
-use super::capacity_waits::CapacityWaits;
 use super::configuration::cluster_config::ClusterConfig;
 use super::consensus::leader_requests::LeaderRequests;
 use super::consensus::raft_node::CurrentRaftNode;
@@ -18,6 +19,7 @@ use super::membership::cluster_identity::ClusterIdentity;
 use super::membership::cluster_view::ClusterView;
 use super::membership::join_blockers::ClusterAdmission;
 use super::membership::sides::Sides;
+use super::overload::capacity_waits::CapacityWaits;
 use super::recovery::store_rollback::RollbackDetector;
 use crate::actor_port::ActorPort;
 use crate::calls::InvariantMonitor;
@@ -52,6 +54,8 @@ pub(crate) struct NodeParts {
     pub(crate) admission: ClusterAdmission,
     pub(crate) kind_guard: KindGuard,
     pub(crate) arbitration: Option<Arc<Arbitration>>,
+    /// Lets the arbiter keep what only this node knows, before the node leaves that lineage for its successor.
+    pub(crate) before_rejoining: fn(&Self, Lineage) -> BoxFuture<'_, ()>,
     pub(crate) sides: Sides,
     pub(crate) raft: Arc<CurrentRaftNode>,
     pub(crate) configuration: Arc<ClusterConfig>,

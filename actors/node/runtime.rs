@@ -34,7 +34,6 @@ use tumen_core::reserved::ConfigKey;
 pub use self::knowledge::Uninformed;
 pub use self::readiness::NotReady;
 use super::arbiter::arbitration;
-use super::capacity_waits::CapacityWait;
 use super::configuration::cluster_config::ConfigFailure;
 use super::configuration::settings::Settings;
 use super::consensus::leader_requests::LeaderRequestError;
@@ -42,6 +41,7 @@ use super::health::crashes;
 use super::health::events::Event;
 use super::lifecycle::StartError;
 use super::membership::join_blockers::RivalCluster;
+use super::overload::capacity_waits::CapacityWait;
 use super::parts::NodeParts;
 use super::recovery::operator_recovery;
 use super::recovery::recovering::{self, NotRecovered, Recovered, Survey};
@@ -544,8 +544,11 @@ impl Runtime {
     /// Stops the node gracefully: it hands over its partitions and its leadership, returns its lease, and exits. The
     /// stop timeout limits all of this. Other nodes take over whatever is left after the node has exited.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            stopping::stop(&self.parts).await;
-        })
+        self.stop_after(Box::pin(async {}))
+    }
+
+    /// As [`Self::stop`]. `last_calls` runs after the handover, while the node can still call the others.
+    pub fn stop_after<'a>(&'a self, last_calls: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
+        Box::pin(stopping::stop(&self.parts, last_calls))
     }
 }

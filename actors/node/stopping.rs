@@ -1,6 +1,6 @@
 //! Stops a node gracefully. The node hands over its partitions, then its children, its vote and its leadership. It then
 //! runs the hooks of the remaining children, workers and entities, and waits until the other nodes can do without its
-//! replicas. Finally it returns its lease and closes its sessions.
+//! replicas. Finally it finishes its clients' requests, returns its lease and closes its sessions.
 //!
 //! ```text
 //!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ casts ─▶ replicas ─▶ close
@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
@@ -29,7 +30,9 @@ use tumen_core::sorting::CollectOrdered;
 
 use super::arbiter::arbitration;
 use super::consensus::raft_events::{LEADERSHIP_WITHIN, StoreIds};
+use super::health::retained_report::RetainedReport;
 use super::parts::NodeParts;
+use super::placement::placement_reports::IN_PLACE_TOPIC;
 use crate::names::Names;
 use crate::partitions::stop_hooks;
 use crate::task;
@@ -80,7 +83,7 @@ impl Deadlines {
 }
 
 /// Stops a node's parts in the reverse order of their start.
-pub(super) async fn stop(parts: &NodeParts) {
+pub(super) async fn stop(parts: &NodeParts, last_calls: BoxFuture<'_, ()>) {
     let deadlines = Deadlines::within(parts.lifecycle.stop_within);
     if !parts.lifecycle.begin_stopping() {
         parts.lifecycle.tasks_ended().await;
@@ -99,6 +102,7 @@ pub(super) async fn stop(parts: &NodeParts) {
         () = hand_over(parts, deadlines) => {}
         () = end_handlers_from(parts, deadlines.handlers) => {}
     }
+    let _ = tokio::time::timeout_at(deadlines.hooks, last_calls).await;
     close(parts, deadlines.all).await;
 }
 
@@ -129,6 +133,13 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
 
     // These effects may call whatever remains on this node.
     in_place.wait(&parts.runtime.lease_guard, deadlines.handovers).await;
+    in_place.close();
+
+    // If all nodes stop together, this one may have inherited the partitions that wait for the effects of another.
+    while successors(parts).is_empty() && has_peer_with_effects(parts) && Instant::now() < deadlines.handlers
+    {
+        sleep(CHECK_EVERY).await;
+    }
 
     // The remaining children stop first, because their hooks may call workers and entities.
     let for_children = time_until(deadlines.hooks) * 3 / 4;
@@ -256,6 +267,15 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
         }
         sleep(CHECK_EVERY).await;
     }
+}
+
+fn has_peer_with_effects(parts: &NodeParts) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    let is_stopping_peer = |id: &NodeBoot| {
+        let is_leaving = snapshot.member(id.node.as_str()).is_some_and(|it| it.status == Status::Leaving);
+        is_leaving && *id != parts.id && parts.view.is_connected(id)
+    };
+    RetainedReport::<bool>::new(&parts.hub, IN_PLACE_TOPIC).collect(is_stopping_peer).next().is_some()
 }
 
 /// Drops each handler that runs at this time or later. Never returns.

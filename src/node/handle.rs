@@ -273,6 +273,11 @@ impl Node {
         &self.inner.stopping
     }
 
+    /// Completes once a stopping node has nothing left to hand over.
+    pub(crate) async fn handed_over(&self) {
+        self.inner.stopped.cancelled().await;
+    }
+
     /// Returns the node's events, which are numbered and kept for a while.
     pub(crate) fn event_log(&self) -> &EventLog {
         &self.inner.event_log
@@ -459,7 +464,13 @@ impl Node {
         self.inner.stopping.cancel();
         // The HTTP interface keeps running during the stop. `GET /ready` reports that the node is not ready; workers on
         // other nodes serve all other requests.
-        self.runtime().stop().await;
+        let finish_requests = async {
+            self.inner.stopped.cancel();
+            if let Some(http) = self.inner.http.get() {
+                http.drain(self.config().call_deadline).await;
+            }
+        };
+        self.runtime().stop_after(Box::pin(finish_requests)).await;
         self.inner.stopped.cancel();
 
         let mut aborted_connections = 0;
@@ -531,7 +542,6 @@ impl fmt::Debug for Node {
     }
 }
 
-#[cfg(feature = "testing")]
 impl Node {
     /// Kills a simulated node, as if its process had died.
     pub(crate) fn kill(&self) -> impl Future<Output = ()> + Send + use<> {

@@ -21,12 +21,16 @@ impl Server {
         self.address
     }
 
-    /// Accepts no further requests and waits for those in flight. After `within`, closes their connections, and returns
-    /// their number.
-    pub(crate) async fn stop(&self, within: Duration) -> usize {
+    /// Accepts no further requests, and returns whether those in flight have finished in time.
+    pub(crate) async fn drain(&self, within: Duration) -> bool {
         self.stopping.cancel();
         self.tasks.close();
-        if tokio::time::timeout(within, self.tasks.wait()).await.is_ok() {
+        tokio::time::timeout(within, self.tasks.wait()).await.is_ok()
+    }
+
+    /// As [`Self::drain`], but closes the connections that remain after `within`, and returns their number.
+    pub(crate) async fn stop(&self, within: Duration) -> usize {
+        if self.drain(within).await {
             return 0;
         }
 

@@ -377,3 +377,26 @@ fn only_their_user_can_read_what_a_node_stores() {
     assert_eq!(mode(&store), 0o644);
     assert!(cluster.node(0).log().contains("every user of this machine can read this file"));
 }
+
+#[test]
+fn a_graceful_stop_fails_no_request_that_it_has_accepted() {
+    let mut cluster = Cluster::start(3, Options::default().long_lease());
+    cluster.put(0, "key", "value");
+    let address = cluster.node(0).http.clone();
+
+    let write_until_closed = |number: usize| {
+        let client = Http::new();
+        let answers = std::iter::from_fn(|| client.put(&address, &format!("/kv/{number}"), "value").ok());
+        answers.filter(|answer| answer.status >= 300).map(|answer| answer.text()).collect::<Vec<_>>()
+    };
+    let failures: Vec<String> = thread::scope(|scope| {
+        let writers: Vec<_> = (0..8).map(|number| scope.spawn(move || write_until_closed(number))).collect();
+        wait_until("the writers have begun", PATIENCE, || {
+            let answer = cluster.http.get(&address, "/kv/7")?;
+            check(answer.status == 200, || answer.text())
+        });
+        cluster.terminate(0);
+        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
+    });
+    assert_eq!(failures, [""; 0]);
+}

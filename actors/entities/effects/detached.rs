@@ -74,10 +74,6 @@ impl Detached {
         self.attempts.insert(number, Contact { reported_at: Instant::now(), waiting: None });
     }
 
-    pub(super) fn numbers(&self) -> impl Iterator<Item = Number> {
-        self.attempts.keys().copied()
-    }
-
     pub(crate) fn handle_report(
         &mut self,
         partition: &Partition,

@@ -221,7 +221,7 @@ impl Effects {
         }
 
         // The function returns early while a result is unlogged, so a stop also waits for results to be logged (O16).
-        if !self.awaited_by.is_empty() && !self.delay_stop(partition, messages) {
+        if !self.are_running() {
             self.awaited_by.clear();
         }
     }
@@ -270,25 +270,10 @@ impl Effects {
     }
 
     /// Keeps `done` alive until the effects for which a stop waits have finished and are logged.
-    pub(crate) fn finish(
-        &mut self,
-        partition: &Partition,
-        messages: &MessageStore,
-        done: &Arc<oneshot::Sender<()>>,
-    ) {
-        if self.delay_stop(partition, messages) {
+    pub(crate) fn finish(&mut self, done: &Arc<oneshot::Sender<()>>) {
+        if self.are_running() {
             self.awaited_by.push(Arc::clone(done));
         }
-    }
-
-    /// Without a next primary, the outcomes of detached attempts would be lost too. The ordinary ones end within the stop time.
-    fn delay_stop(&self, partition: &Partition, messages: &MessageStore) -> bool {
-        let is_ordinary = |number| {
-            let ledger = messages.shared.effects();
-            let queue = ledger.get(number).and_then(|effect| self.queues.get(effect.kind));
-            queue.is_some_and(|queue| !queue.policy().finishes_in_place)
-        };
-        self.are_running() || (!partition.slot.is_moving() && self.detached.numbers().any(is_ordinary))
     }
 
     pub(crate) fn are_running(&self) -> bool {

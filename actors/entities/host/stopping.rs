@@ -52,7 +52,7 @@ impl EntityHost {
     pub(crate) fn handle_finish(&mut self, done: oneshot::Sender<()>) {
         self.read_clocks();
         let done = Arc::new(done);
-        self.effects.finish(&self.partition, &self.messages, &done);
+        self.effects.finish(&done);
         for slot in self.active.slots() {
             let activation = &mut self.active[slot];
             // An entity that is loading, or paused for a restore, has no handler to log. Waiting for it would let a

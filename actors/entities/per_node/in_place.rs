@@ -1,5 +1,6 @@
 //! Tracks a node's attempts of effects that finish in place, or whose partitions have moved. The node's shutdown waits for them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -21,6 +22,8 @@ pub struct InPlace {
     attempts: TaskTracker,
     /// When the attempts are aborted. `None` until the node begins to stop.
     deadline: watch::Sender<Option<Instant>>,
+    /// Set once the stopping node has waited for its attempts.
+    is_closed: AtomicBool,
     node_ended: CancellationToken,
 }
 
@@ -28,6 +31,15 @@ impl InPlace {
     /// Called when the node begins to stop. No new attempt starts, and running attempts must finish by `deadline`.
     pub(crate) fn end_by(&self, deadline: Instant) {
         self.deadline.send_replace(Some(deadline));
+    }
+
+    /// Called after [`Self::wait`]. No other stopping node has to stay for these attempts any longer.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
     }
 
     /// Returns whether any attempt is running, or is still reporting its outcome to its primary.

@@ -22,9 +22,9 @@ use crate::cluster::snapshots::Snapshots;
 use crate::cluster::{LeaseGuard, ServingLog};
 use crate::names::registry::directory_worker;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names};
+use crate::node::arbiter::arbitration::preserve_before_rejoining;
 use crate::node::arbiter::consent::ConsentGate;
 use crate::node::arbiter::record::Arbitration;
-use crate::node::capacity_waits::CapacityWaits;
 use crate::node::configuration::cluster_config::ClusterConfig;
 use crate::node::configuration::settings::Settings;
 use crate::node::consensus::leader_requests::{LeaderRequests, LocalResponder};
@@ -36,6 +36,7 @@ use crate::node::membership::cluster_view::{AppliedSnapshot, ClusterView, Snapsh
 use crate::node::membership::join_blockers::{Bootstrapper, ClusterAdmission};
 use crate::node::membership::members_store::MembersStore;
 use crate::node::membership::sides::Sides;
+use crate::node::overload::capacity_waits::CapacityWaits;
 use crate::node::parts::{LocalRuntime, NodeParts, Ports};
 use crate::node::recovery::store_rollback::{RollbackDetector, StoreMemory};
 use crate::opaque::Opaque;
@@ -236,6 +237,7 @@ pub(super) fn node_parts(
         admission,
         kind_guard,
         arbitration,
+        before_rejoining: |parts, lineage| Box::pin(preserve_before_rejoining(parts, lineage)),
         sides,
         raft,
         configuration,

@@ -4,7 +4,7 @@
 //!  workers that don't start ─▶ topic `failed-starts` ─▶ every node: AssignmentCoordinator
 //!  workers that have started ─▶ topic `starts` ───────▶ the same
 //!  kinds that a member lacks, by the snapshot ────────▶ Watchdog, if calls fail
-//!  effects may finish in place ─▶ topic `in-place` ───▶ the leader, which keeps a leaving member until they have ended
+//!  effects may finish in place ─▶ topic `in-place` ───▶ the leader and stopping nodes, which wait until they have ended
 //! ```
 
 use std::collections::BTreeSet;
@@ -38,6 +38,7 @@ use crate::supervision::{ActorTracker, Reported};
 use crate::{maintenance_timer, watch};
 
 const TOPIC: &str = "failed-starts";
+pub(crate) const IN_PLACE_TOPIC: &str = "in-place";
 /// Interval between checks.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
@@ -95,7 +96,7 @@ impl PlacementReports {
     async fn check(&self) {
         let mut starts = StartReports::new(&self.hub);
         let mut lacks = LackReports::default();
-        let in_place = RetainedReport::new(&self.hub, "in-place");
+        let in_place = RetainedReport::new(&self.hub, IN_PLACE_TOPIC);
         let mut checked = None;
         let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
         loop {
@@ -117,7 +118,8 @@ impl PlacementReports {
     /// Returns whether an attempt of an effect runs on this node, or can still begin. A report of only the running
     /// ones could reach the leader after it has removed the node.
     fn may_run_in_place(&self, snapshot: &Snapshot) -> bool {
-        if self.entities.all.iter().all(|kind| kind.effects.len() == kind.projections.len()) {
+        let has_effects = self.entities.all.iter().any(|kind| kind.effects.len() > kind.projections.len());
+        if !has_effects || self.entities.per_node.in_place.is_closed() {
             return false;
         }
 

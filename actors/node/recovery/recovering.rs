@@ -27,7 +27,6 @@ use tumen_core::ids::{GroupId, NodeName, Term, Version};
 use crate::clock;
 use crate::cluster::consensus::{self, StoredRaftState};
 use crate::names::registry::reclaim::PreviousChildren;
-use crate::node::arbiter::arbitration;
 use crate::node::consensus::raft_events;
 use crate::node::lifecycle::StartError;
 use crate::node::membership::bootstrap;
@@ -386,7 +385,7 @@ fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Versi
     let lifecycle = Arc::clone(&parts.lifecycle);
     let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
-        arbitration::preserve_before_rejoining(&parts, ours).await;
+        (parts.before_rejoining)(&parts, ours).await;
         if let Some(aside) = &aside
             && let Err(reason) = set_aside(&parts, aside).await
         {

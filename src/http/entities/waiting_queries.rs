@@ -26,7 +26,13 @@ pub(crate) async fn answer(
     let Ok(_slot) = app.watchers.try_acquire() else { return too_many_watchers(app) };
     let had_ended = app.node.runtime().ended().now_or_never().is_some();
 
-    let mut response = match app.node.waiting_queries().wait(key, envelope, within).await {
+    let result = tokio::select! {
+        biased;
+        result = app.node.waiting_queries().wait(key, envelope, within) => result,
+        // The end of a stop waits for the requests in flight.
+        () = app.node.handed_over(), if !had_ended => Err(Error::Stopped),
+    };
+    let mut response = match result {
         Ok(Ok(reply)) if reply == encoding::NONE => not_yet(),
         // The client retries as after any 202, so a deploy causes no error.
         Err(Error::Stopped) if !had_ended => not_yet(),

@@ -11,8 +11,8 @@ use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
 use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::request::CallError;
 
-use super::health::retained_report::RetainedReport;
 use crate::cluster::pubsub::Hub;
+use crate::node::health::retained_report::RetainedReport;
 use crate::{call_chain, task};
 
 /// Interval between two searches. Most waits are shorter, and never leave their node.
