@@ -80,6 +80,9 @@
 //!   instance of a child (a supervised actor). External systems can use it to reject writes from a stale primary or
 //!   instance.
 
+// An application's futures contain ours, and must still prove within the default limit of 128 that they are `Send`.
+#![cfg_attr(clippy, recursion_limit = "104")]
+
 #[doc(hidden)]
 pub mod __cli;
 #[doc(hidden)]

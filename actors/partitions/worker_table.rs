@@ -36,6 +36,7 @@ use crate::calls::outcomes::ReceiverKey;
 use crate::calls::request_counters::{PartitionCounters, RequestCounters};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
+use crate::opaque::Erased;
 use crate::overload::queue_budget::QueueLoad;
 use crate::replication::{Inspection, WorkerLog};
 use crate::supervision::Reported;
@@ -133,7 +134,7 @@ pub struct WorkerSlot {
     /// Number of workers that have started.
     started: AtomicUsize,
     /// The partition's log, once a replicated worker has started.
-    log: OnceLock<WorkerLog>,
+    log: OnceLock<Box<Erased<WorkerLog>>>,
     tasks: TaskGroup,
     pub(super) consistent_snapshots: Arc<ConsistentSnapshots>,
 }
@@ -320,7 +321,7 @@ impl WorkerSlot {
     /// Makes the partition's log known, so that sessions open whether or not the workers start.
     pub(super) fn set_log(&self, log: Option<&WorkerLog>) {
         if let Some(log) = log {
-            self.log.get_or_init(|| log.clone());
+            self.log.get_or_init(|| Box::new(log.clone()));
         }
     }
 
@@ -362,7 +363,7 @@ impl WorkerSlot {
 
     /// The partition's log, once a replicated worker has started.
     pub(super) fn log(&self) -> Option<&WorkerLog> {
-        self.log.get()
+        self.log.get().map(|log| &***log)
     }
 
     /// Returns an error if a worker must not handle this message now. `has_expired`: its deadline has passed.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_base::clock;
+use tumen_base::opaque::Erased;
 use tumen_base::watch;
 use tumen_core::storage::WriteTimes;
 
@@ -16,14 +17,25 @@ use self::files::Files;
 use super::memory::Memory;
 
 /// A disk in memory. Cheap to clone; all clones are the same disk.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct SimulatedDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Erased<Mutex<State>>>,
     is_stalled: watch::Sender<bool>,
     /// Number of processes that were killed in the middle of an operation.
     interruptions: watch::Sender<u64>,
     /// The process through which this handle uses the disk. `None`: any.
     process: Option<u64>,
+}
+
+impl Default for SimulatedDisk {
+    fn default() -> Self {
+        Self {
+            state: Arc::new(Mutex::new(State::default())),
+            is_stalled: watch::Sender::default(),
+            interruptions: watch::Sender::default(),
+            process: None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]

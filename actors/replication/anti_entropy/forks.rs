@@ -39,9 +39,9 @@ pub(crate) struct Fork {
 
 /// A request to a worker to read its state between two handlers.
 pub struct Inspection {
-    subject: Subject,
     wants_state: bool,
-    begun: oneshot::Sender<Begun>,
+    /// A closure keeps the replica's type out of every worker's messages. See [`Erased`](crate::opaque::Erased).
+    begin: Box<dyn FnOnce(MonotonicTime) -> Option<oneshot::Sender<Inspected>> + Send + Sync>,
 }
 
 struct Begun {
@@ -65,6 +65,15 @@ impl Fork {
 }
 
 impl Inspection {
+    fn new(subject: Subject, wants_state: bool, begun: oneshot::Sender<Begun>) -> Self {
+        let begin = move |now| {
+            let pinned = subject.replica.pin_at_end(now, &subject.fence)?;
+            let (sender, result) = oneshot::channel();
+            begun.send(Begun { pinned, result }).ok().map(|()| sender)
+        };
+        Self { wants_state, begin: Box::new(begin) }
+    }
+
     pub(crate) const fn wants_state(&self) -> bool {
         self.wants_state
     }
@@ -72,9 +81,7 @@ impl Inspection {
     /// Pins the replica at the end of the log, which must have all of the worker's changes. Returns the channel for the result,
     /// or `None` if nobody waits for it.
     pub(crate) fn begin(self, now: MonotonicTime) -> Option<oneshot::Sender<Inspected>> {
-        let pinned = self.subject.replica.pin_at_end(now, &self.subject.fence)?;
-        let (sender, result) = oneshot::channel();
-        self.begun.send(Begun { pinned, result }).ok().map(|()| sender)
+        (self.begin)(now)
     }
 }
 
@@ -146,7 +153,7 @@ impl AntiEntropy {
         let lineage = standing.agreement.lineage().ok_or(Unavailable::NotYet)?;
 
         let (begun, beginning) = oneshot::channel();
-        (fork.inspect)(Inspection { subject: subject.clone(), wants_state: wanted == Wanted::State, begun });
+        (fork.inspect)(Inspection::new(subject.clone(), wanted == Wanted::State, begun));
         let Some(Ok(Begun { pinned, result })) = maintenance_timer::timeout(BEGIN_WITHIN, beginning).await
         else {
             return Err(Unavailable::NotYet);

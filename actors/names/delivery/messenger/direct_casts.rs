@@ -21,6 +21,7 @@ use crate::calls::inbox::Undelivered;
 use crate::calls::mailbox::Mailbox;
 use crate::names::children::child::{Arrival, ChildInbox, ChildMsg};
 use crate::names::delivery::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
+use crate::opaque::Erased;
 use crate::overload::queue_budget::queued_size;
 use crate::partitions::router::CallOptions;
 use crate::transport::Deadline;
@@ -35,7 +36,7 @@ pub(super) struct DirectCast<B = Body> {
 
 /// What is needed to return direct casts to their sender's queue.
 pub(super) struct Origin {
-    messenger: Messenger,
+    messenger: Arc<Erased<MessengerParts>>,
     pub(super) queue: Arc<NameQueue>,
     within: Duration,
     /// Only idempotent casts need it; see [`NameMessage::may_repeat`].
@@ -189,15 +190,16 @@ impl Origin {
     #[inline]
     fn new(messenger: &Messenger, queue: &Arc<NameQueue>, within: Duration, may_repeat: bool) -> Self {
         let deadline = may_repeat.then(|| Deadline::after(within).instant());
-        Self { messenger: messenger.clone(), queue: Arc::clone(queue), within, deadline }
+        Self { messenger: messenger.shared.clone(), queue: Arc::clone(queue), within, deadline }
     }
 
     /// Lets the messenger queue a cast again, or count it as dropped.
     #[cold]
     pub(super) fn fail(&self, permit: SendPermit, cast: DirectCast<Bytes>, outcome: AttemptResult) {
         let in_flight = InFlight::of_cast(Arc::clone(&self.queue), permit);
-        let actor_tracker = self.messenger.shared.lease_guard.actor_tracker().clone();
-        let receipt = CastReceipt::accepted(actor_tracker, self.messenger.receiver_of(&self.queue));
+        let messenger = Messenger { shared: Arc::clone(&self.messenger).into_opaque() };
+        let actor_tracker = messenger.shared.lease_guard.actor_tracker().clone();
+        let receipt = CastReceipt::accepted(actor_tracker, messenger.receiver_of(&self.queue));
 
         let options =
             CallOptions { within: self.within, idempotent: cast.is_idempotent, idempotency_key: None };
@@ -205,6 +207,6 @@ impl Origin {
         let mut item = NameMessage::new(cast.message, cast.body, deadline, &options, Sender::Cast(receipt));
         item.shard = cast.shard;
         item.keeps_slot = true;
-        self.messenger.handle_ending(in_flight, item, outcome);
+        messenger.handle_ending(in_flight, item, outcome);
     }
 }
