@@ -6,6 +6,7 @@
 mod any_handler;
 pub(crate) mod backup;
 mod keyed_content;
+pub(crate) mod pieces;
 pub(crate) mod plain;
 pub(crate) mod table;
 

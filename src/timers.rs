@@ -18,6 +18,7 @@ use crate::message::{AnyHandler, EncodeError, Message, store};
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
 pub(crate) mod log;
+pub(crate) mod times;
 
 /// Maximum number of timers of one actor.
 const TIMERS_MAX: usize = ActorLimit::Timers.max();

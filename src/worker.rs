@@ -182,7 +182,7 @@ mod replicated;
 mod replies;
 mod state_machine;
 mod unknown;
-pub(crate) mod whole_state;
+mod whole_state;
 pub(crate) mod worker_ref;
 
 pub use crate::stored_state::StoredState;

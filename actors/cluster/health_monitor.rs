@@ -412,7 +412,7 @@ impl HealthMonitor {
         Self { health, source, listener }
     }
 
-    /// Logs a change, at error level if its status is critical.
+    /// Logs a change, at error level if its status is critical and no restart explains it.
     fn log_change(change: &Change) {
         let (node, was, status, raised, cleared) = match change {
             Change::Cluster { from, to, raised, cleared } => {
@@ -423,14 +423,15 @@ impl HealthMonitor {
             }
         };
 
-        // The first assessment of a node that has just started doesn't indicate a problem.
-        let is_unexpected = was.is_some() && !raised.iter().all(is_part_of_restart);
+        // A node is critical until it has joined, and its first assessment doesn't indicate a problem.
+        let is_routine = raised.iter().all(is_part_of_restart);
+        let is_unexpected = was.is_some() && !is_routine;
         let was = was.map(display);
         let subject = if node.is_some() { "node" } else { "cluster" };
         let reasons = listed(raised);
 
         match status {
-            Some(Status::Critical) => {
+            Some(Status::Critical) if !is_routine => {
                 tracing::error!(node, status = "critical", was, reasons, cleared, "{subject} health changed");
             }
             Some(Status::Degraded) if is_unexpected => {

@@ -105,13 +105,7 @@ impl Tasks {
     }
 
     /// Starts a task immediately, for code of tumen that runs outside the owner's handlers. A stopping owner drops the task.
-    pub fn spawn(
-        &self,
-        work: Work,
-        name: &str,
-        watchdog: Option<Watchdog>,
-        task: TaskFuture,
-    ) {
+    pub fn spawn(&self, work: Work, name: &str, watchdog: Option<Watchdog>, task: TaskFuture) {
         self.start(name.into(), Job::Task(task, watchdog, work));
     }
 

@@ -43,6 +43,12 @@ pub struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
+    /// Number of bytes that [`Self::begin`] appends.
+    #[inline]
+    pub const fn head_len(kind: &str, key: &str) -> usize {
+        size_of::<MessageId>() + size_of::<u16>() + kind.len() + 1 + key.len()
+    }
+
     /// Appends everything that precedes the message.
     #[inline]
     pub fn begin(kind: &str, key: &str, message: MessageId, into: &mut Vec<u8>) {

@@ -28,13 +28,13 @@ use super::settings::{
 use crate::config::{Address, Config, Program};
 use crate::error::{ChildError, Error, Result};
 use crate::http::{self, HttpOptions};
-use crate::names::schedules::read_cron;
 use crate::names::task_child::DeclaredTasks;
 use crate::node::backup::worker_state;
 use crate::node::children::{declarations, declared_starts};
 use crate::node::membership::http_discovery::{self, HttpDiscovery};
 use crate::node::workers::message_names::MessageNames;
 use crate::node::{Application, Ingredients, Node, Secrets};
+use crate::timers::times::read_cron;
 
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;

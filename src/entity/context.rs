@@ -22,10 +22,10 @@ use super::schedules;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
 use crate::message::{AnyHandler, Message, encode_named, reply_to, unreadable_message};
-use crate::names::schedules::read_cron;
 use crate::node::{Node, OwnNode};
 use crate::tasks::task_methods;
 use crate::timers::Timers;
+use crate::timers::times::read_cron;
 
 /// Handles a message of one type.
 pub(super) type RunHandler<E> =

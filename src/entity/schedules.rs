@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::message::{Message, store};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
-use crate::names::Schedule;
+use crate::timers::times::Schedule;
 
 /// The beginning of each stored name. Plain reminders can't have it.
 pub(super) const PREFIX: &str = "tumen.schedule/";

@@ -25,7 +25,7 @@ pub(crate) struct ReadParts {
     /// `true` if the caller reads [`Parts::missing`]. For an older one, lost rows are an error.
     #[serde(default)]
     pub(crate) accepts_gaps: bool,
-    /// The partition's [keys](crate::worker::whole_state::place_of), which a state that isn't split by key needs.
+    /// The partition's [keys](super::pieces::place_of), which a state that isn't split by key needs.
     #[serde(default)]
     pub(crate) place: Option<String>,
 }

@@ -7,7 +7,6 @@
 //! The run of a job is no message. The driver starts it as a linked task, and awaits its result.
 
 mod driver;
-mod times;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -32,8 +31,6 @@ use tumen_core::schedules::Times;
 
 pub(super) use self::driver::StartRun;
 use self::driver::{Board, Driver, Offer, SCHEDULES_MAX, ScheduledRunOutcome, stored_names, stored_times};
-pub(crate) use self::times::read_cron;
-pub use self::times::{Schedule, ScheduledRun};
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
 use crate::error::{Error, Result};
@@ -41,6 +38,7 @@ use crate::message::{AnyHandler, Message, store};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
 use crate::node::Node;
+pub use crate::timers::times::{Schedule, ScheduledRun};
 
 /// The part of a context that has the schedules.
 pub(super) struct Schedules {

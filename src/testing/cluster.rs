@@ -185,8 +185,8 @@ impl TestClusterBuilder {
     }
 
     /// Runs each handler of a message or a reminder twice and discards the first result, as can happen in a failover.
-    /// An entity's own changes, the messages that it [sends](crate::EntityContext::send) and the nested calls of a call
-    /// take effect only once. Use this option to expose calls that aren't safe to repeat.
+    /// An entity's own changes, the messages that it [sends](crate::EntityContext::send) and its nested calls
+    /// take effect only once. Use this option to expose other work that isn't safe to repeat.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};

@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::message::backup::{
     Part, Parts, ReadParts, UNKNOWN_FIELDS, WriteParts, decode_backup, encode_backup,
 };
+use crate::message::pieces::is_piece;
 use crate::message::store;
 use crate::message::{EncodeError, check_key};
 use crate::stored_state::Reading;
@@ -259,7 +260,7 @@ pub(super) fn write_parts<'a, W: Replicated, F: Format<W>>(
     let body = input.into_bytes();
     Box::pin(async move {
         let WriteParts { changes, drops_unknown_fields } = decode_backup(&body).map_err(unreadable::<W>)?;
-        if changes.iter().all(|change| whole_state::is_piece(change)) {
+        if changes.iter().all(|change| is_piece(change)) {
             let committed =
                 changes.into_iter().try_for_each(|piece| whole_state::commit_piece(worker, cx, piece));
             return committed.map(|()| Bytes::new()).map_err(Error::into_call_error);

@@ -14,9 +14,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tumen_actors::calls::MachineError;
 use tumen_actors::calls::state_machine::{Completeness, StateFormat, StoredState};
-use tumen_core::PartitionId;
-use tumen_core::cluster::deploys::release::Release;
-use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::wire::stable_hash;
@@ -28,9 +25,8 @@ use super::state_machine::read_worker;
 use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup};
+use crate::message::pieces::MARK;
 
-/// First byte of a piece. No value with field names begins with it.
-const MARK: u8 = 0xff;
 /// Length of the part of a state that one piece contains, in bytes.
 const PIECE_LEN: usize = 128 << 10;
 
@@ -62,39 +58,6 @@ struct Incoming {
     /// The encoded pieces, by offset.
     pieces: BTreeMap<u64, Bytes>,
     received: u64,
-}
-
-/// Returns whether a change with field names is a piece.
-#[inline]
-pub(crate) fn is_piece(change: &[u8]) -> bool {
-    change.first() == Some(&MARK)
-}
-
-/// Returns the text that identifies the keys of a partition. The key of each piece begins with it.
-pub(crate) fn place_of(snapshot: &Snapshot, partition: PartitionId) -> String {
-    let spec = &snapshot.users().spec;
-    format!("{} of {} by {}", partition.index, spec.partitions, spec.partitioner)
-}
-
-/// Returns the partition of the piece with this key.
-pub(crate) fn partition_of_piece(snapshot: &Snapshot, kind: &str, key: &[u8]) -> Result<PartitionId> {
-    let rejected = |reason: &str| {
-        Error::rejected(format!("{kind} can't be restored: {reason}; or pass --without {kind}"))
-    };
-    if !snapshot.is_at(Release::V0_2_0) {
-        return Err(rejected("a member may still run 0.1.14; complete the upgrade first"));
-    }
-
-    let key = String::from_utf8_lossy(key);
-    let place = key.split('/').next().unwrap_or_default();
-    let (index, partitions) = place.split_once(" of ").unwrap_or_default();
-    match index.parse().map(PartitionId::user) {
-        Ok(partition) if place_of(snapshot, partition) == place => Ok(partition),
-        _ => Err(rejected(&format!(
-            "it doesn't implement tumen::worker::Backup, so it needs the same partitions as in the backup ({partitions}); \
-             restore into such a cluster"
-        ))),
-    }
 }
 
 /// Responds to [`ReadParts`]. A state that equals the default has no parts.

@@ -373,11 +373,11 @@ async fn children_and_actors_are_found_by_their_names() {
     };
     tokio::time::timeout(PATIENCE, comes_back).await.unwrap();
 
-    // A termination is final: the builder's singleton is not started again.
+    // A termination pauses the builder's singleton, so it can be repeated.
     node.terminate_child("billing").await.unwrap();
     assert_eq!(next_release(&mut events, "billing").await, (Reason::Normal, false));
-    assert!(matches!(node.terminate_child("billing").await, Err(cause) if cause.code() == "not_found"));
-    assert_eq!(node.count_children().children, 0);
+    node.terminate_child("billing").await.unwrap();
+    assert_eq!(node.count_children().running, 0);
     node.stop().await;
     assert_eq!(
         tokio::time::timeout(PATIENCE, async { while events.next().await.is_some() {} }).await,

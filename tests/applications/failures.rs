@@ -85,7 +85,8 @@ enum Step {
 }
 
 fn take(node: Node, steps: Vec<Step>) -> BoxFuture<'static, Result<()>> {
-    RUNS.set(RUNS.get() + 1);
+    // `Step::Cast` sends an empty list.
+    RUNS.set(RUNS.get() + u32::from(!steps.is_empty()));
     Box::pin(async move {
         let ann = node.entity::<Account>("ann");
         let relay = node.entity::<Teller>("relay");

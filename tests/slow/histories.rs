@@ -121,7 +121,11 @@ async fn entities_are_linearizable_and_each_write_and_each_reminder_counts_once(
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Careless(BTreeMap<String, u64>);
+struct Careless {
+    stored: BTreeMap<String, u64>,
+    #[serde(skip)]
+    recent: BTreeMap<String, u64>,
+}
 
 impl Worker for Careless {
     const KIND: &'static str = "careless";
@@ -131,24 +135,24 @@ impl Replicated for Careless {
     type Change = (String, u64);
 
     fn apply(&mut self, (key, value): Self::Change) {
-        self.0.insert(key, value);
+        self.stored.insert(key, value);
     }
 }
 
 impl Handle<Write> for Careless {
     async fn handle(&mut self, Write(key, value): Write, cx: &mut Context<Self>) -> Result<()> {
-        match self.0.get_mut(&key) {
-            // The planted bug: this change is not committed, so only the primary has it.
-            Some(present) => *present = value,
-            None => cx.commit(self, (key, value))?,
+        if !self.stored.contains_key(&key) {
+            return cx.commit(self, (key, value));
         }
+        // The planted bug: this change is not committed, so only the primary has it.
+        self.recent.insert(key, value);
         Ok(())
     }
 }
 
 impl Query<Read> for Careless {
     fn query(&self, Read(key): Read) -> Result<Option<u64>> {
-        Ok(self.0.get(&key).copied())
+        Ok(self.recent.get(&key).or(self.stored.get(&key)).copied())
     }
 }
 

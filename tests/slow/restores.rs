@@ -449,21 +449,15 @@ async fn the_deletions_of_a_rollback_survive_a_failover_and_end_with_their_id() 
 }
 
 #[tokio::test]
-async fn a_backup_names_the_partition_whose_node_runs_a_release_without_backups() {
+async fn a_backup_reads_all_partitions_during_a_deploy_that_implements_backup() {
     let previous = |node: Builder| node.replicated::<Ledger>(|w| w.handles::<Book>());
     let cluster = TestCluster::new(3).seed(1).start(previous).await;
     cluster.deploy(|node| node.replicated::<Ledger>(|w| w.handles::<Book>().backs_up()));
     cluster.restart(0).await;
     cluster.settle().await;
-    let mut refused = 0;
     for index in 0..8 {
         let request = format!("GET /backup/kinds/ledger/partition-{index}");
         let (status, body) = http(&cluster, 0, &request, &[], "").await;
-        if status != 200 {
-            let advice = format!("serves partition-{index} runs a program that cannot back up ledger");
-            assert!(body.contains(&advice), "{body}");
-            refused += 1;
-        }
+        assert_eq!((status, body.trim()), (200, r#"{"end":0}"#), "partition {index}");
     }
-    assert!((1..8).contains(&refused), "{refused} of 8 partitions were refused");
 }

@@ -125,6 +125,7 @@ impl Handle<Run> for Meter {
         run_step!(step, cx);
         if matches!(end, End::ChangeAndReject) {
             cx.commit(self, ())?;
+            return self.end(End::Reject).await;
         }
         self.end(end).await
     }

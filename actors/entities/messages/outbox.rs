@@ -15,7 +15,6 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
-use tumen_core::MonotonicTime;
 use tumen_core::PartitionId;
 use tumen_core::entities::messages::requests::{Batch, DELIVER, Receipt, stamp};
 use tumen_core::entities::messages::{Marks, MessageLocation, Moves, Number, Sent};
@@ -136,8 +135,9 @@ impl OutboxSender {
             messages.mark_changed();
         }
         if !self.confirmed.is_empty() && self.delete_at.is_none() {
-            let next = partition.now.messages.as_nanos().next_multiple_of(DELETE_EVERY.as_nanos() as u64);
-            self.delete_at = Some(partition.now.instant_of(MonotonicTime::from_nanos(next)));
+            let since_last =
+                Duration::from_nanos(partition.now.lease.as_nanos() % DELETE_EVERY.as_nanos() as u64);
+            self.delete_at = Some(partition.now.instant + DELETE_EVERY.saturating_sub(since_last));
         }
         has_results
     }

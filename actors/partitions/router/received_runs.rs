@@ -111,17 +111,17 @@ impl ReceivedRuns {
         Some(Delivery::numbered_run(
             body,
             deadline,
-            Box::new(move |outcome| runs.end(queue, number, outcome)),
+            Box::new(move |outcome| runs.end(queue, number, &outcome)),
         ))
     }
 
-    fn end(&self, queue: Queue, number: u64, outcome: AttemptOutcome) {
+    fn end(&self, queue: Queue, number: u64, outcome: &AttemptOutcome) {
         let mut runs = self.0.lock();
         let Some(last) = runs.get_mut(&queue).filter(|last| last.number == number) else { return };
         let ended = Stage::Ended { outcome: outcome.clone(), at: Instant::now() };
         if let Stage::Running(reply) = std::mem::replace(&mut last.stage, ended) {
             drop(runs);
-            send_remote(reply, &outcome);
+            send_remote(reply, outcome);
         }
     }
 }

@@ -165,5 +165,5 @@ async fn a_single_node_lacks_replicas_and_a_waiting_node_has_no_snapshot() {
     wait_for_health(&[&alone], Status::Degraded, &["copies_missing"]).await;
     assert_eq!(seen(&alone).replicas(GroupId::Users), (16, 48));
     let waits = start_replicated(&world, 2, &[3], 1, Mode::Sync).await;
-    wait_for_health(&[&waits], Status::Degraded, &["no_plan"]).await;
+    wait_for_health(&[&waits], Status::Critical, &["no_plan"]).await;
 }

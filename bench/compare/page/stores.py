@@ -16,7 +16,7 @@ from systems import SYSTEMS
 # The title of each system's row.
 WRITERS = {
     "entity-sync": "tumen, `sync`",
-    "entity-sync-caller": "tumen, `sync`, from a [caller node](nodes.md#caller-nodes) without HTTP",
+    "entity-sync-caller": "tumen, `sync`, from a [caller node](../operations/run.md#caller-nodes) without HTTP",
     "entity-strong": "tumen, `strong`",
     "etcd": "etcd",
     "valkey": "Valkey",

@@ -219,7 +219,10 @@ impl fmt::Display for Record {
         }
         f.write_str(&copy_status.text())?;
         let inherited: Vec<_> = inherited.iter().take(INHERITED_MAX).map(|it| format!("{it:x}")).collect();
-        write!(f, " ancestors={ancestors} inherited={}", inherited.join(","))?;
+        write!(f, " ancestors={ancestors}")?;
+        if !inherited.is_empty() {
+            write!(f, " inherited={}", inherited.join(","))?;
+        }
         let cookies: Vec<String> = cookies.iter().map(u32::to_string).collect();
         write!(f, " members={} cookies={} nonce={nonce}", addresses.join(","), cookies.join(","))
     }

@@ -185,7 +185,7 @@ impl Contents {
             let key = saved::key_of(&stored.name);
             match present_children.get(&stored.name) {
                 Some(&child) if child.len() <= stored.len() || child.spec != stored.spec => {
-                    children.push(child.clone())
+                    children.push(child.clone());
                 }
                 Some(_) => children.push(stored.clone()),
                 // A child that has exited may leave its saved state behind.

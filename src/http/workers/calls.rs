@@ -123,7 +123,7 @@ async fn answer_on(
         (message, body)
     } else {
         app.node.entity_client().check_entity(route.kind, &key)?;
-        let mut envelope = Vec::new();
+        let mut envelope = Vec::with_capacity(Envelope::head_len(route.kind, &key) + body.len());
         Envelope::begin(route.kind, &key, message, &mut envelope);
         condition.write(&mut envelope);
         envelope.extend_from_slice(&body);

@@ -27,9 +27,9 @@ use tumen_core::partitions::request::{PublicCallError, Reply};
 use tumen_core::schedules::{Times, Turn};
 use tumen_core::supervision::{ActorName, Trouble, Work};
 
-use super::times::{CheckedTimes, ScheduledRun};
 use crate::node::Node;
 use crate::timers::log::ChildSchedule;
+use crate::timers::times::{CheckedTimes, ScheduledRun};
 
 /// Number of schedules of one child. Their record fits into one value of metadata.
 pub(super) const SCHEDULES_MAX: usize = tumen_actors::supervision::ActorLimit::Schedules.max();

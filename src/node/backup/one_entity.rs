@@ -25,8 +25,8 @@ use tumen_core::{ConfigVersion, Kind, PartitionId};
 
 use crate::error::{Error, Result};
 use crate::message::encode;
-use crate::names::schedules::read_cron;
 use crate::node::workers::partition_client::{PartitionClient, after_write};
+use crate::timers::times::read_cron;
 
 /// Number of times that the restore begins, if its entity's primary keeps changing.
 const ATTEMPTS: usize = 3;

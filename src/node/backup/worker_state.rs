@@ -22,8 +22,8 @@ use crate::message::backup::{
     Part, Parts, ReadParts, WriteParts, decode_backup, encode_backup, read_id, write_id,
 };
 use crate::message::encode;
+use crate::message::pieces;
 use crate::node::workers::partition_client::PartitionClient;
-use crate::worker::whole_state;
 
 /// Number of partitions to which requests are sent concurrently.
 const CONCURRENCY: usize = 16;
@@ -52,7 +52,7 @@ pub(crate) fn parts_request(
     after: Bytes,
     len_max: u32,
 ) -> Result<Bytes> {
-    let place = partitions.snapshot().map(|snapshot| whole_state::place_of(&snapshot, partition));
+    let place = partitions.snapshot().map(|snapshot| pieces::place_of(&snapshot, partition));
     encode_backup(&ReadParts { after, len_max, accepts_gaps: true, place }).map_err(Error::rejected)
 }
 
@@ -177,10 +177,10 @@ impl Backups {
     /// Returns the partition to which a part belongs in this cluster.
     pub(crate) fn partition_of_part(&self, kind: &Kind, part: &Part) -> Result<PartitionId> {
         if kind.as_str() != entities::WORKER_KIND {
-            if whole_state::is_piece(&part.change)
+            if pieces::is_piece(&part.change)
                 && let Some(snapshot) = self.partitions.snapshot()
             {
-                return whole_state::partition_of_piece(&snapshot, kind.as_str(), &part.key);
+                return pieces::partition_of_piece(&snapshot, kind.as_str(), &part.key);
             }
             return self.partitions.partition_of(&part.key);
         }

@@ -50,9 +50,9 @@ fn a_cut_or_a_kill_at_any_operation_loses_no_acknowledged_record() {
             acknowledged = 0;
             drop(save_overlapping(&journal, &mut acknowledged));
             if seed % 4 == 0 {
-                disk.kill()
+                disk.kill();
             } else {
-                disk.cut_power()
+                disk.cut_power();
             }
 
             let found = replay(&DataDir::Simulated(disk.for_process()), &manifest).unwrap();

@@ -90,8 +90,9 @@ impl Worker for Plain {
         Ok(())
     }
 
-    async fn on_stop(&mut self, _: &mut Context<Self>) {
+    async fn on_stop(&mut self, cx: &mut Context<Self>) {
         note("plain stopped");
+        note(&format!("plain stopped on {}", cx.node()));
     }
 }
 

@@ -110,7 +110,7 @@ async fn a_handler_does_not_continue_beside_its_successor() {
         cluster.heal();
         until("the node has a lease", || cluster.node(primary).not_ready().is_none()).await;
         assert_eq!(
-            noted("plain stopped"),
+            noted(&format!("plain stopped on {}", cluster.node(primary).name())),
             usize::from(is_handing_over),
             "a replaced worker has run its hook"
         );

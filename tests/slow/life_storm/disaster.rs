@@ -128,7 +128,10 @@ impl Life {
         let is_paused = cluster.any_node().runtime().lease_guard().restore_pause().blocks_calls();
         assert!(is_paused, "the new cluster doesn't await its restore");
 
-        Operator::of(&cluster).restore(backup, Existing::Empty).await;
+        // As with `--without ledger`, whose whole states fit only the same number of partitions.
+        let mut backup = backup.clone();
+        backup.kinds.retain(|(kind, _)| kind != "ledger");
+        Operator::of(&cluster).restore(&backup, Existing::Empty).await;
         cluster
     }
 }

@@ -251,7 +251,7 @@ async fn three_accounts_that_pay_each_other_are_never_rejected_and_never_wait() 
 }
 
 #[tokio::test]
-async fn running_handlers_twice_repeats_only_the_calls_of_a_sent_message() {
+async fn running_handlers_twice_repeats_no_message_and_no_nested_call() {
     let cluster = TestCluster::new(1).seed(2).handlers_twice().start(accounts).await;
     open(&cluster).await;
     pay(&cluster.node(0), 0, 1, 5).await.unwrap();
@@ -260,5 +260,5 @@ async fn running_handlers_twice_repeats_only_the_calls_of_a_sent_message() {
     cluster.node(0).entity::<Account>(name(0)).call(TransferByCall(name(1), 5)).await.unwrap();
     assert_eq!(total(&cluster).await, TOTAL);
     cluster.node(0).entity::<Account>(name(0)).send(TransferByCall(name(1), 5)).await.unwrap();
-    assert_eq!(total(&cluster).await, TOTAL + 5);
+    assert_eq!(total(&cluster).await, TOTAL);
 }

@@ -204,6 +204,10 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     let own_reasons = super::cluster_health::reasons_where(client, |_| true)?;
     found.extend(work::findings(&own_reasons));
     reasons::add_remaining(&mut found, &survey, &own_reasons);
+    // Without a majority every call fails, and casts pile up, whatever the application does.
+    if found.iter().any(|finding| finding.code == "no_leader") {
+        found.retain(|finding| !["calls_failing", "actor_overloaded"].contains(&finding.code));
+    }
     let outage_note = arbiter::drop_effects(&mut found, &own_reasons);
     found.sort_by_key(arbiter::rank);
 

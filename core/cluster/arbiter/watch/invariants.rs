@@ -62,6 +62,7 @@ mod tests {
             name: "test".parse().unwrap(),
             holder: Lineage { cluster: ClusterId(1), generation: Generation::ZERO },
             ancestors: Descent::default(),
+            inherited: Vec::new(),
             recoveries: 0,
             time: UnixMillis(time),
             window: WINDOW,

@@ -186,7 +186,7 @@ impl World {
         let sent_message = Bytes::from(vec![change]);
         let rows =
             Moves { added: vec![(MessageLocation::Outbox(LANE), sent_message.clone())], ..Moves::default() }
-                .changes(number)
+                .changes(number, false)
                 .collect();
         if self.is(Mutant::SendsInAnotherEntry) {
             log.entries.extend([(None, rows), (Some(change), Vec::new())]);

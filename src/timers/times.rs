@@ -191,7 +191,7 @@ impl Schedule {
 
     /// `stored` returns the text with which the schedule is stored, if it is.
     #[cfg_attr(not(feature = "cron"), expect(unused_variables, reason = "a period has one reading"))]
-    pub(super) fn check(self, stored: &dyn Fn() -> Option<String>) -> Result<CheckedTimes, InvalidTimes> {
+    pub(crate) fn check(self, stored: &dyn Fn() -> Option<String>) -> Result<CheckedTimes, InvalidTimes> {
         let policy = self.policy;
         if policy.lateness_max < PERIOD_MIN {
             return Err(InvalidTimes::Lateness);
@@ -255,7 +255,7 @@ impl From<String> for Schedule {
 
 /// Why a schedule is rejected. The text continues a sentence about the schedule.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InvalidTimes {
+pub(crate) enum InvalidTimes {
     #[error("it would skip runs that are on time; allow a lateness of at least {PERIOD_MIN:?}")]
     Lateness,
     #[error("its period is below {PERIOD_MIN:?}; use a timer")]
@@ -271,7 +271,7 @@ pub(super) enum InvalidTimes {
 }
 
 /// A valid schedule.
-pub(super) struct CheckedTimes {
+pub(crate) struct CheckedTimes {
     text: String,
     rule: Rule,
     policy: RunPolicy,
@@ -287,16 +287,16 @@ enum Rule {
 
 impl CheckedTimes {
     /// Returns a text that changes when the times do.
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     /// Returns the times as the program wrote them.
-    pub(super) fn as_written(&self) -> &str {
+    pub(crate) fn as_written(&self) -> &str {
         self.text.strip_suffix(CHANGED_MARK).unwrap_or(&self.text)
     }
 
-    pub(super) fn remark(&self) -> Option<&Remark> {
+    pub(crate) fn remark(&self) -> Option<&Remark> {
         match &self.rule {
             Rule::Every { .. } => None,
             #[cfg(feature = "cron")]
@@ -305,7 +305,7 @@ impl CheckedTimes {
     }
 
     /// Shows the next runs, of which the first may be overdue.
-    pub(super) fn show_runs(&self, first: u64, now: u64) -> String {
+    pub(crate) fn show_runs(&self, first: u64, now: u64) -> String {
         let runs = std::iter::successors(Some(first), |time| Some(self.after(first, now.max(*time))));
         let shown = runs.take(RUNS_SHOWN).take_while(|time| *time != u64::MAX).map(|time| match &self.rule {
             Rule::Every { .. } => show_wait(Duration::from_millis(time.saturating_sub(now))),
@@ -343,14 +343,14 @@ impl Times for CheckedTimes {
 pub struct ScheduledRun {
     id: String,
     schedule: String,
-    pub(super) due_ms: u64,
+    pub(crate) due_ms: u64,
     attempt: u32,
     /// Time for which partitions keep the idempotency keys of its calls.
-    pub(in crate::names) key_lifetime: Duration,
+    pub(crate) key_lifetime: Duration,
 }
 
 impl ScheduledRun {
-    pub(super) fn new(
+    pub(crate) fn new(
         child: &Name,
         schedule: &str,
         due_ms: u64,
