@@ -194,6 +194,7 @@ impl Node {
             round_trips,
             stopping,
             stop_requested: CancellationToken::new(),
+            handed_over: stopped.child_token(),
             stopped,
             listener: Mutex::new(listener),
             http: OnceLock::new(),

@@ -117,6 +117,8 @@ pub(super) struct Inner {
     pub(super) stop_requested: CancellationToken,
     /// Cancels the watches of entities, which work until the runtime has stopped.
     pub(super) stopped: CancellationToken,
+    /// Cancelled when a stopping node has nothing left to hand over, and at the latest with `stopped`.
+    pub(super) handed_over: CancellationToken,
     /// The cluster port. It is opened first and closed last, so that a rejected connection proves that the process has
     /// exited.
     pub(super) listener: Mutex<Option<std::net::TcpListener>>,
@@ -275,7 +277,7 @@ impl Node {
 
     /// Completes once a stopping node has nothing left to hand over.
     pub(crate) async fn handed_over(&self) {
-        self.inner.stopped.cancelled().await;
+        self.inner.handed_over.cancelled().await;
     }
 
     /// Returns the node's events, which are numbered and kept for a while.
@@ -465,7 +467,7 @@ impl Node {
         // The HTTP interface keeps running during the stop. `GET /ready` reports that the node is not ready; workers on
         // other nodes serve all other requests.
         let finish_requests = async {
-            self.inner.stopped.cancel();
+            self.inner.handed_over.cancel();
             if let Some(http) = self.inner.http.get() {
                 http.drain(self.config().call_deadline).await;
             }
