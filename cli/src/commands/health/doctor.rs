@@ -206,7 +206,10 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     reasons::add_remaining(&mut found, &survey, &own_reasons);
     // Without a majority every call fails, and casts pile up, whatever the application does.
     if found.iter().any(|finding| finding.code == "no_leader") {
-        found.retain(|finding| !["calls_failing", "actor_overloaded"].contains(&finding.code));
+        for effect in found.iter_mut().filter(|it| ["calls_failing", "actor_overloaded"].contains(&it.code)) {
+            effect.advice =
+                "This may follow from the missing leader. Run the doctor again once there is one.";
+        }
     }
     let outage_note = arbiter::drop_effects(&mut found, &own_reasons);
     found.sort_by_key(arbiter::rank);
