@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tumen::ChildSpec;
 use tumen::prelude::*;
+use tumen_core::names::Name;
+use tumen_core::names::children::declaration;
 use tumen_harness::node::bare;
 use tumen_harness::{PATIENCE, check, own_process, ports, wait_until};
 
@@ -66,6 +69,12 @@ fn run_node(release: &str) {
             node.child::<Job>("former").ping().await.unwrap();
             node.shard::<Job>("past", "ann").ping().await.unwrap();
             node.entity::<Note>("poison").write().await.unwrap();
+
+            // The directory records that a singleton is declared only after its first start. The record isn't JSON.
+            let record = declaration::key_of(&Name::new("former").unwrap());
+            while matches!(node.get_meta::<()>(record.as_bytes()), Ok(None)) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
             return node.stop().await;
         }
 
