@@ -192,15 +192,16 @@ def measure_idle(languages: list[Roles], options: Namespace, figures: Figures) -
 
 def run_beside_server(roles: Roles, seconds: float) -> str:
     with tempfile.TemporaryDirectory() as folder, closing(Servers(Path(folder))) as servers:
-        servers.spawn(PORT, *roles.server)
+        # The server generates its cookie there, and the client reads it.
+        servers.spawn(PORT, *roles.server, XDG_STATE_HOME=folder)
         servers.wait_for("the server", lambda: "listening" in servers.log(PORT).read_text())
-        return run(roles.client, seconds)
+        return run(roles.client, seconds, XDG_STATE_HOME=folder)
 
 
-def run(command: Command, seconds: float = 60) -> str:
+def run(command: Command, seconds: float = 60, **settings: str) -> str:
     # With a new home, a node remembers no members of an earlier round.
     with tempfile.TemporaryDirectory() as home:
-        variables = {"HOME": home, "ERL_CRASH_DUMP_SECONDS": "0"}
+        variables = {"HOME": home, "ERL_CRASH_DUMP_SECONDS": "0", **settings}
         return tools.output(*command, env=ENVIRONMENT | variables, seconds=seconds)
 
 

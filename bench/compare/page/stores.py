@@ -22,9 +22,9 @@ WRITERS = {
     "valkey": "Valkey",
 }
 KILLED = {
-    "entity-sync-lease": "tumen's leader, as between hosts",
-    "entity-sync-lease-follower": "another node of tumen, as between hosts",
-    "entity-sync": "tumen's leader, with the crash proven",
+    "entity-strong-lease": "tumen's leader, as between hosts",
+    "entity-strong-lease-follower": "another node of tumen, as between hosts",
+    "entity-strong": "tumen's leader, with the crash proven",
     "etcd": "etcd's leader",
     "valkey": "Valkey's primary",
 }
@@ -60,7 +60,11 @@ def writes(run: Run) -> Section:
                 rate["entity-sync"],
                 f"Valkey with `WAIT`: {rate['valkey']}",
             ],
-            ["entity writes/s in `strong`, after an fsync", rate["entity-strong"], f"{etcd(run)}: {rate['etcd']}"],
+            [
+                "entity writes/s in the default mode `strong`, after an fsync",
+                rate["entity-strong"],
+                f"{etcd(run)}: {rate['etcd']}",
+            ],
         ],
     )
 
@@ -72,7 +76,7 @@ def failover(run: Run) -> Section:
     rows = [[title, median_and_range(pauses[name])] for name, title in KILLED.items()]
     headline = [
         "pause after the leader is killed, as between hosts",
-        f"{median(pauses['entity-sync-lease'])} ms",
+        f"{median(pauses['entity-strong-lease'])} ms",
         f"{etcd(run)}: {median(pauses['etcd'])} ms",
     ]
     return Section(table(["killed node", "pause, ms"], rows), conditions, [headline])

@@ -31,14 +31,14 @@ SYSTEMS = {
     "entity-strong": System("tumen's entities in the mode strong", partial(Entities, mode="strong")),
     "kv-sync": System("tumen's key-value store in the mode sync", partial(KeyValue, mode="sync")),
     "kv-strong": System("tumen's key-value store in the mode strong", partial(KeyValue, mode="strong")),
-    "entity-sync-lease": System(
+    "entity-strong-lease": System(
         "only the pause, without proof of the crash, as between hosts",
-        partial(Entities, mode="sync", crash_proof="never"),
+        partial(Entities, mode="strong", crash_proof="never"),
         has_rates=False,
     ),
-    "entity-sync-lease-follower": System(
+    "entity-strong-lease-follower": System(
         "the same, but a follower is killed",
-        partial(Entities, mode="sync", crash_proof="never"),
+        partial(Entities, mode="strong", crash_proof="never"),
         has_rates=False,
         kills_follower=True,
     ),

@@ -19,6 +19,7 @@ class Tumen(Cluster):
         super().__init__(programs)
         self._mode = mode
         self._crash_proof = crash_proof
+        self._secrets = ""
 
     @abstractmethod
     def command(self) -> list[object]:
@@ -28,6 +29,8 @@ class Tumen(Cluster):
         return {"tumen": self.programs.tumen.version()}
 
     def start(self, servers: Servers) -> None:
+        # The nodes generate their cookie here, and a caller node reads it.
+        self._secrets = f"{servers.folder}/secrets"
         for port in self.ports:
             servers.spawn(
                 port,
@@ -43,6 +46,9 @@ class Tumen(Cluster):
                 TUMEN_DATA_DIR=f"{servers.folder}/data{port}",
                 TUMEN_STATE_DIR=f"{servers.folder}/state{port}",
                 TUMEN_LOG_FILTER="warn",
+                # Only the requests that inspect the cluster would need a token.
+                TUMEN_HTTP_OPEN="true",
+                XDG_STATE_HOME=self._secrets,
             )
         servers.wait_for("ready nodes", lambda: all(http("GET", port, "/ready") for port in self.ports))
         servers.wait_for("three replicas of each partition", self._is_replicated)
@@ -86,6 +92,7 @@ class EntitiesFromCaller(Entities):
         with tempfile.TemporaryDirectory() as home:
             settings = {
                 "HOME": home,
+                "XDG_STATE_HOME": self._secrets,
                 "TOKIO_WORKER_THREADS": "1",
                 "TUMEN_CALLER": "true",
                 "TUMEN_HTTP_ADDR": "off",
