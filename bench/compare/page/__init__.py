@@ -34,7 +34,7 @@ SECTIONS: dict[str, Callable[[Run], Section]] = {
 }
 # The sections of each table in the README, and the start of the line that names its version and its machine.
 README_TABLES = {
-    ("messages",): "The message rates are medians of ",
+    ("messages",): "The message rates are those of ",
     ("writes", "failover"): "The writes and the pause are medians of ",
 }
 
