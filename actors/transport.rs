@@ -218,6 +218,11 @@ impl Transport {
         });
     }
 
+    /// Returns whether a direct or relayed session with any boot of this node is up.
+    pub(crate) fn is_connected(&self, node: &NodeName) -> bool {
+        self.sessions().iter().any(|session| session.peer.node == *node)
+    }
+
     /// Returns the sessions that are up, direct and relayed ones, sorted by peer.
     pub fn sessions(&self) -> Vec<Session> {
         let mut sessions = self.direct_sessions();

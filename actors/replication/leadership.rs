@@ -33,7 +33,6 @@ use super::local_node::LocalNode;
 use super::perform::Perform;
 use super::replica::{Appointment, LocalReplica, ReplicaActions};
 use super::replica_table::ReplicaTable;
-use super::replica_table::reports::alive_nodes;
 use super::stalled_disks::{Placement, StalledDisks};
 use super::store::storage::ReplicaStorage;
 use crate::opaque::Opaque;
@@ -185,14 +184,14 @@ impl Leadership {
     /// The partition isn't lost, or this node doesn't lead it under this epoch. Nothing changed.
     pub(crate) fn accept_loss(
         &self,
-        snapshot: &Snapshot,
         partition: PartitionId,
         epoch: Epoch,
+        is_running: impl Fn(&NodeName) -> bool,
     ) -> Result<SealProgress, LossNotAccepted> {
         let replica = self.replicas.get(partition).ok_or(LossNotAccepted::NotSealing)?;
         let survivors = self.driver.drive(&replica, |out| {
             replica.with_primary(out, |primary, actions, _| {
-                primary.ok_or(LossNotAccepted::NotSealing)?.accept_loss(epoch, alive_nodes(snapshot), actions)
+                primary.ok_or(LossNotAccepted::NotSealing)?.accept_loss(epoch, is_running, actions)
             })
         })?;
         tracing::warn!(

@@ -29,7 +29,7 @@ impl Peers {
     }
 
     pub(super) fn is_connected(&self, node: &NodeName) -> bool {
-        self.transport.sessions().iter().any(|session| session.peer.node == *node)
+        self.transport.is_connected(node)
     }
 
     /// Sends a question about its replicas to another node.

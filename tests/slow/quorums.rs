@@ -261,6 +261,29 @@ async fn a_better_replica_that_returns_after_an_accepted_loss_starts_again() {
 }
 
 #[tokio::test]
+async fn the_replica_of_a_node_that_is_rejoining_is_not_abandoned() {
+    let cluster = with_one_counted_replica().await;
+    cluster.kill(2).await;
+    start_again(&cluster, 0).await;
+    assert_eq!(preview(&cluster).await.state, LossState::Lost);
+
+    // The primary is connected to the returning node before the leader has admitted that node.
+    cluster.restart(2).await;
+    let primary = cluster.node(0);
+    let returning = cluster.node(2).id().clone();
+    while primary.runtime().transport().sessions().iter().all(|it| it.peer != returning) {
+        sleep(SECOND / 1000).await;
+    }
+    assert!(!primary.snapshot().unwrap().names(&returning));
+    assert_fails(primary.admin().preview_loss(PARTITION).await, "not lost");
+    assert_fails(primary.admin().accept_loss(PARTITION).await, "not lost");
+
+    cluster.restart_all().await;
+    assert_eq!(write(&cluster, 0).await.unwrap(), 3);
+    cluster.assert_invariants();
+}
+
+#[tokio::test]
 async fn partitions_open_after_a_power_cut_that_follows_an_unacknowledged_one() {
     let cluster =
         TestCluster::new(3).seed(1).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;

@@ -207,13 +207,12 @@ impl LocalResponder {
                 Ok(ClusterReply::Report(report))
             }
             ClusterRequest::ReleaseLost { partition, epoch } => {
-                Ok(ClusterReply::LostReleased(match snapshot {
-                    Some(snapshot) => self
-                        .find_survivors(partition)
-                        .await
-                        .and_then(|_| self.replication.leadership().accept_loss(&snapshot, partition, epoch)),
-                    None => Err(LossNotAccepted::NotSealing),
-                }))
+                let released = self.find_survivors(partition).await.and_then(|_| {
+                    let snapshot = self.snapshots.newest().ok_or(LossNotAccepted::NotSealing)?;
+                    let is_running = |node: &NodeName| self.is_running(&snapshot, node);
+                    self.replication.leadership().accept_loss(partition, epoch, is_running)
+                });
+                Ok(ClusterReply::LostReleased(released))
             }
             ClusterRequest::PreviewLoss { partition } => {
                 Ok(ClusterReply::LostReleased(self.find_survivors(partition).await))

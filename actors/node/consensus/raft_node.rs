@@ -234,7 +234,7 @@ struct RaftTransport {
 
 impl consensus::RaftPort for RaftTransport {
     fn is_connected(&self, node: &NodeName) -> bool {
-        self.transport.sessions().iter().any(|session| session.peer.node == *node)
+        self.transport.is_connected(node)
     }
 
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), consensus::PortError> {

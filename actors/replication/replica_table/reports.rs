@@ -94,11 +94,11 @@ impl ReplicaTable {
     /// Returns what accepting the loss would, and changes nothing.
     pub(crate) fn check_loss(
         &self,
-        snapshot: &Snapshot,
         partition: PartitionId,
+        is_running: impl Fn(&NodeName) -> bool,
     ) -> Result<SealProgress, LossNotAccepted> {
         self.get(partition)
-            .and_then(|replica| replica.read_primary(|logic| logic.check_loss(alive_nodes(snapshot))))
+            .and_then(|replica| replica.read_primary(|logic| logic.check_loss(is_running)))
             .unwrap_or(Err(LossNotAccepted::NotSealing))
     }
 
@@ -199,7 +199,7 @@ impl ReplicaTable {
 }
 
 /// Returns a test for the nodes that may respond according to the committed snapshot: those that still have a lease.
-pub(in crate::replication) fn alive_nodes(snapshot: &Snapshot) -> impl Fn(&NodeName) -> bool {
+fn alive_nodes(snapshot: &Snapshot) -> impl Fn(&NodeName) -> bool {
     move |node: &NodeName| {
         snapshot.member(node.as_str()).is_some_and(|member: &Member| member.status.may_serve())
     }

@@ -131,12 +131,6 @@ fn only_a_row_that_no_replica_has_is_given_up_and_only_once_all_nodes_answer() {
     damage_value(&cluster, 2, 4);
     (0..2).for_each(|node| cluster.launch(node));
     wait_for_reason(&cluster, "rows_unavailable", "node-3 does not answer");
-    // The replica of a restarted node counts as missing until that node is a member again.
-    for node in 0..2 {
-        wait_until("the node is a member again", PATIENCE, || {
-            check(cluster.node(node).log().contains("lease granted"), || "it has no lease".into())
-        });
-    }
     assert_loss_refused(&cluster, "node-3 does not answer");
     cluster.launch(2);
     cluster.wait_until_settled();
