@@ -36,7 +36,6 @@ use std::panic::catch_unwind;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::EnvFilter;
 use tumen::testing::TestCluster;
 
 use self::application::Release;
@@ -77,9 +76,7 @@ struct Life {
 
 #[test]
 fn saved_state_stays_nothing_runs_twice_and_operations_fail_no_call() {
-    let filter = EnvFilter::builder().with_default_directive("off".parse().unwrap()).from_env_lossy();
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_test_writer();
-    let _logs = tracing::subscriber::set_default(logs.finish());
+    let _logs = crate::show_logs();
 
     let mut seeds = tumen_harness::storm_seeds(0, 200);
     if std::env::var_os("TUMEN_SEEDS").is_none() {

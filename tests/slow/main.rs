@@ -102,3 +102,10 @@ mod worker_casts;
 mod year;
 
 use self::common::{SECOND, assert_fails};
+
+/// Prints the logs of this thread that `RUST_LOG` selects, until the guard is dropped.
+fn show_logs() -> tracing::subscriber::DefaultGuard {
+    let filter = tracing_subscriber::EnvFilter::builder().with_default_directive("off".parse().unwrap());
+    let logs = tracing_subscriber::fmt().with_env_filter(filter.from_env_lossy());
+    tracing::subscriber::set_default(logs.without_time().with_test_writer().finish())
+}

@@ -259,8 +259,7 @@ impl Mover {
         if !is_balancer || has_silent {
             return Duty::Idle;
         }
-        // Callers come and go without a deploy.
-        Duty::Balance(members.into_iter().filter(|it| !it.kinds.is_empty()).collect())
+        Duty::Balance(balancing::hosts_among(members))
     }
 
     async fn perform(&self, duty: &Duty) {
@@ -282,9 +281,10 @@ impl Mover {
 
     /// Performs those optional moves that do no harm, and waits for them.
     pub async fn carry_out(&self, mut moves: Vec<Move>) -> MoveResults {
-        self.hold_back_unfit(&mut moves);
         let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
+        // This comes last, because starts may have failed on a planned node during those waits.
+        self.hold_back_unfit(&mut moves);
         let outcome = self.follow(moves).await;
         MoveResults { down: outcome.down.clone().or(down), lossy: outcome.lossy.clone().or(lossy), ..outcome }
     }

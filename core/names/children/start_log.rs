@@ -101,6 +101,12 @@ impl StartLog {
         self.episodes.get(kind).is_some_and(|episode| episode.failed_on.contains_key(node))
     }
 
+    /// Returns whether a node is unfit for a kind, or will be if the children that have failed on it work on their next nodes.
+    pub fn has_failed_only_on(&self, kind: &Kind, node: &NodeBoot) -> bool {
+        let is_only = |episode: &Episode| !episode.is_general && episode.failed_on.keys().eq([node]);
+        self.unfit(kind, node).is_some() || self.episodes.get(kind).is_some_and(is_only)
+    }
+
     /// Returns the kinds for which a node is unfit.
     pub fn unfit_kinds(&self, node: &NodeBoot) -> Vec<Kind> {
         self.unfit.keys().filter(|(_, unfit)| unfit == node).map(|(kind, _)| kind.clone()).collect()
@@ -178,11 +184,17 @@ mod tests {
     use super::*;
     use crate::ids::{Boot, NodeName};
 
-    /// Replays starts such as `a-1`, a failure of the child `a` on node 1, and `a+2`, with which it works on node 2. Returns
-    /// the unfit nodes.
-    fn unfit_after(starts: &str) -> Vec<u8> {
-        let kind = Kind::new("gateway").unwrap();
-        let node = |digit: u8| NodeBoot::new(NodeName::new(&format!("node-{digit}")).unwrap(), Boot(1));
+    fn kind() -> Kind {
+        Kind::new("gateway").unwrap()
+    }
+
+    fn node(digit: u8) -> NodeBoot {
+        NodeBoot::new(NodeName::new(&format!("node-{digit}")).unwrap(), Boot(1))
+    }
+
+    /// Replays starts such as `a-1`, a failure of the child `a` on node 1, and `a+2`, with which it works on node 2.
+    fn replay(starts: &str) -> StartLog {
+        let kind = kind();
         let mut log = StartLog::default();
         for (number, start) in (1..).zip(starts.split(' ')) {
             let &[child, result, digit] = start.as_bytes() else { panic!("{start} is no start") };
@@ -198,7 +210,12 @@ mod tests {
                 _ => log.handle_worked(&child, &kind, &node(digit - b'0')),
             }
         }
-        (1..=3).filter(|digit| log.unfit(&kind, &node(*digit)).is_some()).collect()
+        log
+    }
+
+    fn unfit_after(starts: &str) -> Vec<u8> {
+        let log = replay(starts);
+        (1..=3).filter(|digit| log.unfit(&kind(), &node(*digit)).is_some()).collect()
     }
 
     #[test]
@@ -208,6 +225,13 @@ mod tests {
         assert!(unfit_after("a-3 a-3").is_empty());
         assert!(unfit_after("a-3 a-1 a+1").is_empty());
         assert!(unfit_after("a-3 b-2 a+1 b+2").is_empty());
+    }
+
+    #[test]
+    fn a_node_is_avoided_while_it_is_the_only_one_with_failures() {
+        let is_avoided = |starts| replay(starts).has_failed_only_on(&kind(), &node(3));
+        assert!(is_avoided("a-3") && is_avoided("a-3 b-3 a+1") && is_avoided("a-3 a+1"));
+        assert!(!is_avoided("a-2") && !is_avoided("a-3 a-2") && !is_avoided("a-3 a-2 b-3 a+2"));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use std::panic::catch_unwind;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tracing_subscriber::EnvFilter;
 use tumen::testing::TestCluster;
 
 use super::{Account, Job, SECOND, TRACES, WINDOW, draw, setup, trace};
@@ -50,9 +49,7 @@ struct Storm {
 
 #[test]
 fn the_cluster_serves_again_after_crashes_during_takeovers_and_joins() {
-    let filter = EnvFilter::builder().with_default_directive("off".parse().unwrap()).from_env_lossy();
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_test_writer();
-    let _logs = tracing::subscriber::set_default(logs.finish());
+    let _logs = crate::show_logs();
 
     let mut seeds = tumen_harness::storm_seeds(0, 200);
     if std::env::var_os("TUMEN_SEEDS").is_none() {

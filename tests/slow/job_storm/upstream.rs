@@ -2,7 +2,7 @@
 //! connections slowly, bans a node, or is down.
 //!
 //! Doing nothing closes no working connection. So tumen may close one only if the next attempt succeeds, apart from the one
-//! trial of a release.
+//! trial of a release. `RUST_LOG=info` shows the decisions and the attempts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -54,6 +54,7 @@ impl Service {
     fn connect(&mut self, name: &str, node: &str, release: Release) -> Result<()> {
         let was_closed = self.closed.iter().any(|it| it == name);
         self.closed.retain(|it| it != name);
+        tracing::info!(name, node, was_closed, is_served = self.serves(node), "an attempt to connect");
         if release.has_wrong_address || !self.serves(node) {
             self.wasted.extend(was_closed.then(|| format!("{name} on {node}")));
             return Err(Error::failed("connection refused"));
@@ -244,6 +245,7 @@ async fn run_storm(seed: u64) -> Result<(), String> {
     let mut steps = vec!["a broken release", "slow admission", "a ban", "an outage"];
     while !steps.is_empty() {
         let step = steps.remove(storm.cluster.random(steps.len()));
+        tracing::info!(step, "the next step begins");
         let result = match step {
             "a broken release" => storm.roll_out_broken_release().await,
             "slow admission" => storm.grow_with_slow_admission().await,
@@ -257,6 +259,7 @@ async fn run_storm(seed: u64) -> Result<(), String> {
 
 #[tokio::test]
 async fn no_decision_closes_a_working_connection_in_vain() {
+    let _logs = crate::show_logs();
     let seeds = storm_seeds(1, 48);
     let mut failures = Vec::new();
     // Even the shortest run has a set and a singleton, on disks and on pods.

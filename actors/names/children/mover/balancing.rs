@@ -14,10 +14,11 @@ use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::names::children::planner::lasting::{Ages, confirmed_by};
 use tumen_core::names::children::planner::{ChildFacts, Goal, Move, is_worthwhile};
 use tumen_core::names::children::shards;
-use tumen_core::names::directories;
+use tumen_core::names::{Name, directories};
 
 use super::{Mover, TICK_EVERY, pin_unmovable_shards};
 use crate::maintenance_timer;
+use crate::names::children::directory_agent::member_facts;
 
 /// Interval between checks of the sets.
 const CHECK_SETS_EVERY: Duration = Duration::from_millis(500);
@@ -96,18 +97,31 @@ impl Mover {
         self.carry_out(moves).await
     }
 
-    async fn plan_sets(&self, members: &[MemberFacts]) -> Vec<Move> {
+    /// Returns the shards that the next rebalance would move to this node if all were idle, in the order of their moves.
+    pub fn shards_due_here(&self) -> Vec<Name> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
-        let shards = hosted_by(members, pin_unmovable_shards(&snapshot, self.table.shard_facts()));
-        self.plan_idle_first(shards, &|shards| {
-            let mut moves = self.plan(members, shards, Goal::Placed);
-            if is_node_leaving(&moves) {
-                return Vec::new();
-            }
-            moves.retain(|planned| !planned.is_forced);
-            moves
-        })
-        .await
+        let members = hosts_among(member_facts(&snapshot));
+        let mut moves = self.plan_shards(&members, &self.shards_on(&members));
+        moves.retain(|planned| planned.order.to.as_ref() == Some(&self.link.me));
+        moves.into_iter().map(|planned| planned.order.name).collect()
+    }
+
+    async fn plan_sets(&self, members: &[MemberFacts]) -> Vec<Move> {
+        self.plan_idle_first(self.shards_on(members), &|shards| self.plan_shards(members, shards)).await
+    }
+
+    fn shards_on(&self, members: &[MemberFacts]) -> Vec<ChildFacts> {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
+        hosted_by(members, pin_unmovable_shards(&snapshot, self.table.shard_facts()))
+    }
+
+    fn plan_shards(&self, members: &[MemberFacts], shards: &[ChildFacts]) -> Vec<Move> {
+        let mut moves = self.plan(members, shards, Goal::Placed);
+        if is_node_leaving(&moves) {
+            return Vec::new();
+        }
+        moves.retain(|planned| !planned.is_forced);
+        moves
     }
 
     /// Plans the moves of the children that are not shards.
@@ -135,6 +149,12 @@ impl Mover {
         moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
         if is_worthwhile(&moves, children, tolerated) { moves } else { Vec::new() }
     }
+}
+
+/// Leaves out the caller nodes, which come and go without a deploy.
+pub(super) fn hosts_among(mut members: Vec<MemberFacts>) -> Vec<MemberFacts> {
+    members.retain(|member| !member.kinds.is_empty());
+    members
 }
 
 /// Leaves out the children of other nodes. `members` are sorted by name.

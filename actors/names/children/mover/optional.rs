@@ -134,7 +134,7 @@ impl Mover {
     pub(super) fn hold_back_unfit(&self, moves: &mut Vec<Move>) {
         let start_log = self.table.start_log();
         moves.retain(|planned| {
-            planned.order.to.as_ref().is_none_or(|to| start_log.unfit(&planned.kind, to).is_none())
+            planned.order.to.as_ref().is_none_or(|to| !start_log.has_failed_only_on(&planned.kind, to))
         });
     }
 

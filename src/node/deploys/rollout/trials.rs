@@ -213,9 +213,13 @@ impl Trial {
             return moved;
         }
 
-        // The start of a child that a rebalance has brought here is the trial.
-        let is_starting_here = |_: &[u8], child: &Child| matches!(&child.status, ChildStatus::Starting { node: host } if host == node.id());
-        if let Some(arriving) = self.subject.find(node, is_starting_here) {
+        // The start of a child that a rebalance brings here is the trial. The next node of a stopping child isn't known yet.
+        let may_arrive = |_: &[u8], child: &Child| match &child.status {
+            ChildStatus::Starting { node: host } => host == node.id(),
+            ChildStatus::Stopping { moves, .. } => *moves,
+            ChildStatus::Waiting | ChildStatus::Running { .. } => false,
+        };
+        if let Some(arriving) = self.subject.find(node, may_arrive) {
             return Some(arriving);
         }
 
@@ -223,8 +227,17 @@ impl Trial {
         if running.len() < 2 {
             return None;
         }
-        // Nodes that start together should pick different ones, and a busy child is followed by another.
+
+        // A rebalance may begin at the same moment. If both pick the same shard, only that shard moves.
         let turn = u64::from(self.misses + self.moves);
+        if turn == 0
+            && matches!(family, Family::Set(_))
+            && let Some(due) = node.names().mover().shards_due_here().iter().find(|it| running.contains(it))
+        {
+            return node.name_client().child_info(due);
+        }
+
+        // Nodes that start together should pick different ones, and a busy child is followed by another.
         let choice = stable_hash(node.name().as_str().as_bytes()).wrapping_add(turn) % running.len() as u64;
         node.name_client().child_info(&running[choice as usize])
     }
@@ -239,8 +252,8 @@ impl Trial {
         let has_arrived = own_starts.is_some() && moved.is_some_and(|it| it.restarts != self.restarts_before);
         let is_quick = !has_arrived && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
         let delay = if is_quick { ARRIVES_WITHIN } else { MOVES.pause(self.moves + 1, 0) };
-        let is_unfit = node.names().table().start_log().unfit(&child.spec.kind, node.id()).is_some();
-        if !is_unfit && (self.moved.is_none() || self.moved_at.elapsed() >= delay) {
+        let has_failed = node.names().table().start_log().has_failed_only_on(&child.spec.kind, node.id());
+        if !has_failed && (self.moved.is_none() || self.moved_at.elapsed() >= delay) {
             self.moves += u32::from(!is_quick);
             self.misses = if has_arrived { 0 } else { self.misses + 1 };
             self.moved_at = Instant::now();
