@@ -221,12 +221,7 @@ impl Storm<'_> {
                 cluster.split(&[node]);
                 sleep(12 * SECOND).await;
                 cluster.heal();
-                if cluster.node(node).runtime().is_ending() {
-                    assert!(self.ledger.lock().unwrap().blocks, "a job that stops in time ended its process");
-                    cluster.kill(node).await;
-                    cluster.restart(node).await;
-                }
-                cluster.settle().await;
+                self.restart_exited_nodes().await;
                 "a network partition".to_owned()
             }
         }
@@ -259,6 +254,20 @@ impl Storm<'_> {
         self.cluster.crash(node).await;
         sleep(8 * SECOND).await;
         self.cluster.restart(node).await;
+        // One of two pods loses its lease with the other.
+        sleep(12 * SECOND).await;
+        self.restart_exited_nodes().await;
+    }
+
+    /// Acts as the process supervisor, and lets the cluster settle. A process exits if its job outlasts a lost lease.
+    async fn restart_exited_nodes(&self) {
+        for number in self.cluster.numbers() {
+            if self.cluster.node(number).runtime().is_ending() {
+                assert!(self.ledger.lock().unwrap().blocks, "a job that stops in time ended its process");
+                self.cluster.kill(number).await;
+                self.cluster.restart(number).await;
+            }
+        }
         self.cluster.settle().await;
     }
 
