@@ -96,7 +96,7 @@ pub(crate) struct JsonRoute {
     pub(crate) is_stream: bool,
     /// True for a query with `#[waits]`.
     pub(crate) waits: bool,
-    read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, JsonError>,
+    read_message: fn(&str, &Schema, Encoding) -> Result<Bytes, JsonError>,
     /// Reads the content of an encoded message, for a call with an idempotency key.
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
     pub(crate) write_reply: fn(&[u8], Encoding) -> Result<Vec<u8>, JsonError>,
@@ -142,7 +142,7 @@ impl JsonRoute {
     }
 
     /// Converts the JSON of a message into an encoding.
-    pub(crate) fn read_message(&self, json: &[u8], encoding: Encoding) -> Result<Bytes, JsonError> {
+    pub(crate) fn read_message(&self, json: &str, encoding: Encoding) -> Result<Bytes, JsonError> {
         (self.read_message)(json, &self.schemas[0], encoding)
     }
 
@@ -200,7 +200,7 @@ pub(crate) fn schema_of<T: DeserializeOwned>() -> Value {
 
 /// See [`ReadArgs`].
 pub(crate) fn read_args<T: DeserializeOwned>(json: &str) -> Result<T, JsonError> {
-    read_value(json.as_bytes(), &schema::of::<T>())
+    read_value(json, &schema::of::<T>())
 }
 
 fn read_content<M: Message>(
@@ -220,18 +220,19 @@ fn write_reply<R: Serialize + DeserializeOwned>(
     encoding: Encoding,
 ) -> Result<Vec<u8>, JsonError> {
     let reply: R = decode(bytes, encoding)?;
-    Ok(untyped::to_string(&reply)?.into_bytes())
+    // JSON is a little longer than the encoded reply. A buffer that has to grow would copy a large reply once more.
+    untyped::to_vec(&reply, bytes.len() + bytes.len() / 8 + 128)
 }
 
 fn convert<T: Serialize + DeserializeOwned>(
-    json: &[u8],
+    json: &str,
     schema: &Schema,
     encoding: Encoding,
 ) -> Result<Bytes, JsonError> {
     Ok(encode(&read_value::<T>(json, schema)?, encoding)?)
 }
 
-fn read_value<T: DeserializeOwned>(json: &[u8], schema: &Schema) -> Result<T, JsonError> {
+fn read_value<T: DeserializeOwned>(json: &str, schema: &Schema) -> Result<T, JsonError> {
     if schema.is_endless {
         return Err(JsonError::EndlessType);
     }

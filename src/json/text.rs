@@ -7,21 +7,21 @@ use serde_json::value::RawValue;
 use crate::text::text_of;
 
 /// Reads a value of the application. One without fields may be empty text, `null` or an empty object, with any whitespace.
-pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+pub(super) fn read<T: DeserializeOwned>(json: &str) -> serde_json::Result<T> {
     let (first, second) = forms_of(json);
-    match (serde_json::from_slice(first), second) {
-        (Err(reason), Some(second)) => serde_json::from_slice(second).or(Err(reason)),
+    match (serde_json::from_str(first), second) {
+        (Err(reason), Some(second)) => serde_json::from_str(second).or(Err(reason)),
         (read, _) => read,
     }
 }
 
 /// Returns the text to read, and the text to try if the type rejects the first.
-fn forms_of(json: &[u8]) -> (&[u8], Option<&[u8]>) {
-    match json.trim_ascii() {
-        [] => (b"{}", Some(b"null")),
-        [b'{', inside @ .., b'}'] if inside.trim_ascii().is_empty() => (b"{}", Some(b"null")),
+fn forms_of(json: &str) -> (&str, Option<&str>) {
+    match json.trim_ascii().as_bytes() {
+        [] => ("{}", Some("null")),
+        [b'{', inside @ .., b'}'] if inside.trim_ascii().is_empty() => ("{}", Some("null")),
         // Clients of a unit struct send this, also after it has become a method without parameters.
-        b"null" => (json, Some(b"{}")),
+        b"null" => (json, Some("{}")),
         _ => (json, None),
     }
 }

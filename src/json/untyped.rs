@@ -37,6 +37,15 @@ pub(crate) fn to_string(value: &impl Serialize) -> Result<String, JsonError> {
     }
 }
 
+/// As [`to_string`], into a buffer that begins with this capacity.
+pub(crate) fn to_vec(value: &impl Serialize, capacity: usize) -> Result<Vec<u8>, JsonError> {
+    let mut json = Vec::with_capacity(capacity);
+    match serde_json::to_writer(&mut json, value) {
+        Ok(()) => Ok(json),
+        Err(_) => Ok(encoded_to_string(encoding::encode(value))?.into_bytes()),
+    }
+}
+
 /// As [`to_string`], and it keeps the numbers that aren't finite, for which `serde_json` writes `null`.
 pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, JsonError> {
     match serde_json::to_string(value) {

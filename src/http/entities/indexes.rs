@@ -158,7 +158,7 @@ fn find_query<'a>(node: &'a Node, uri: &Uri) -> Result<&'a JsonRoute, ErrorRespo
 }
 
 fn encode_query(route: &JsonRoute, arguments: &str) -> Result<EncodedQuery, ErrorResponse> {
-    let body = route.read_message(arguments.as_bytes(), Encoding::Named).map_err(|err| {
+    let body = route.read_message(arguments, Encoding::Named).map_err(|err| {
         ErrorResponse::bad_request(format!(
             "the parameter arguments is not a valid {:?}: {err}; GET /openapi.json describes it",
             route.name

@@ -77,7 +77,7 @@ async fn answer_on(
     let (json, permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json = text::decode(&json).map_err(|err| ErrorResponse::bad_request(format!("the message {err}")))?;
     let encoding = Encoding::Named;
-    let body = route.read_message(json.as_bytes(), encoding).map_err(|err| {
+    let body = route.read_message(&json, encoding).map_err(|err| {
         ErrorResponse::bad_request(format!(
             "the body is not a valid {:?}: {err}; GET /openapi.json describes it",
             route.name
