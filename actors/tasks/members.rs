@@ -83,7 +83,8 @@ impl Tasks {
                 };
                 let Some(alive) = self.add(name, origin, handle) else { return };
                 task::spawn(async move {
-                    let (label, fence) = (owner.label.clone(), owner.fence);
+                    let label = owner.label.clone();
+                    let fence = owner.fence;
                     let run =
                         as_part_of(label, fence, alive.run_all(owner, future, watchdog, work, follow_up));
                     let run = Abortable::new(run, registration);
