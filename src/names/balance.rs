@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tumen_core::ids::{Kind, NodeBoot};
 
 use crate::error::{Error, Result};
 use crate::node::{Admin, Node};
@@ -42,12 +43,24 @@ impl Node {
         }
     }
 
+    /// Returns a node to which the next step would move a kind whose last start has failed there.
+    fn unfit_target(&self) -> Option<(NodeBoot, Kind)> {
+        let moves = self.names().mover().balance().moves;
+        let start_log = self.names().table().start_log();
+        let mut targets = moves.into_iter().filter_map(|planned| Some((planned.order.to?, planned.kind)));
+        targets.find(|(node, kind)| start_log.has_failed_only_on(kind, node))
+    }
+
     /// Moves the next children, and waits until they run.
     pub(crate) async fn take_rebalance_step(&self) -> Result<ChildBalance> {
         let outcome = self.names().mover().take_rebalance_step().await;
+        // The next step would stop a working child for the same node again.
+        let unfit =
+            outcome.unfit.first().cloned().or_else(|| self.unfit_target().filter(|_| outcome.failed > 0));
+
         let reason = if let Some(name) = outcome.down {
             format!("the child {name} does not run")
-        } else if let Some((node, kind)) = outcome.unfit.first() {
+        } else if let Some((node, kind)) = unfit {
             format!("children of the kind {kind} do not start on {}", node.node)
         } else if let Some(kind) = outcome.lossy
             && outcome.moved == 0
@@ -101,7 +114,8 @@ impl Admin<'_> {
     /// these children to other nodes instead, if there are any.
     ///
     /// # Errors
-    /// A child of a kind that should move is not running, or has lost its handover data. Earlier moves are not undone.
+    /// A child of a kind that should move is not running, has failed to start on its next node, or has lost its handover
+    /// data. Earlier moves are not undone.
     pub async fn rebalance_children(self) -> Result<ChildBalance> {
         let mut balance = self.child_balance();
         let moves_max = balance.moves_max();

@@ -270,3 +270,24 @@ async fn no_decision_closes_a_working_connection_in_vain() {
     }
     assert!(failures.is_empty(), "{} seeds failed: {failures:#?}", failures.len());
 }
+
+#[tokio::test]
+async fn an_operators_rebalance_tries_a_banned_node_once_and_names_it() {
+    let release = Release { form: Form::Sharded, count: 4, calls_ready: false, has_wrong_address: false };
+    let upstream = Upstream::default();
+    let cluster = TestCluster::new(3).seed(1).disks().start(release.setup(&upstream)).await;
+    let storm = Storm { cluster, upstream, release };
+    sleep(20 * SECOND).await;
+    storm.with(|service| service.banned = Some("node-1".to_owned()));
+    sleep(20 * SECOND).await;
+
+    let node = storm.cluster.node(0);
+    crate::assert_fails(node.admin().rebalance_children().await, "do not start on node-1");
+    storm.check(1).unwrap();
+
+    storm.with(|service| service.banned = None);
+    node.admin().rebalance_children().await.unwrap();
+    sleep(10 * SECOND).await;
+    storm.check(0).unwrap();
+    storm.check_spread().unwrap();
+}

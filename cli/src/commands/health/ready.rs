@@ -46,12 +46,13 @@ impl ReadyArgs {
 
 /// Succeeds once the node is ready. Until then it prints why the node isn't.
 pub(crate) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
-    let client = Client::new(&args.common)?;
     let begun = Instant::now();
     let mut printed_at = begun;
 
     loop {
-        let reason = match client.get::<Ready>(&args.path()) {
+        // Each attempt reads the token again, because a node generates it during its first start.
+        let response = Client::new(&args.common).and_then(|client| client.get::<Ready>(&args.path()));
+        let reason = match response {
             Ok(ready) => {
                 let shown = show(&ready, args.common.json, |_| "ready".to_owned());
                 return ignore_broken_pipe(shown.map(|()| ExitCode::SUCCESS));

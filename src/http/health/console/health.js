@@ -54,7 +54,7 @@ const ADVICE = {
   actor_stuck: "Find out what the handler is waiting for, or run `tumen actors restart child NAME` (or `worker`, or `entity`). You can also set `restart_after` or a longer `stuck_after` for this kind of actor.",
   actor_keeps_failing: "Fix the cause or deploy a fix. This warning clears once the failures stop. A run that hangs never fails by itself: `tumen actors restart child NAME` aborts it, and a watchdog (`task_watchdog`) does so automatically.",
   actor_overloaded: "Send less to this actor, or make its handlers faster. If many actors are overloaded, check any pool or service that they share. `tumen top` shows their load. If handlers call this actor after they have changed state, as in a transfer, a rejected call leaves their work half done. To prevent that, name a limit on those handlers, or let them send it a message.",
-  actor_fails_to_start: "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
+  actor_fails_to_start: "Fix the cause. The cluster retries the start, unless the actor already runs on another node. To retry now, run `tumen actors restart kind KIND`.",
   actor_given_up: "Fix the cause and run `tumen actors restart kind KIND`.",
   actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`. A warning about a lost handover clears automatically after 10 minutes.",
   actor_near_limit: "Reduce what the actor keeps, or spread it over more actors. At the limit, tumen rejects further additions, even while the actor starts.",

@@ -32,7 +32,8 @@ const ADVICE: [(Trouble, &str); 13] = [
     ),
     (
         Trouble::FailsToStart,
-        "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
+        "Fix the cause. The cluster retries the start, unless the actor already runs on another node. \
+         To retry now, run `tumen actors restart kind KIND`.",
     ),
     (Trouble::GivenUp, "Fix the cause and run `tumen actors restart kind KIND`."),
     (
