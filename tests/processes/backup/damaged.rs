@@ -46,6 +46,16 @@ fn spoil(files: &mut Files, part: &str, key: usize) -> bool {
 
 /// A stopped node with large values in files, and three small ones in its log.
 fn stopped_node() -> Cluster {
+    // A checkpoint may write the small values to files too, if the node takes long to stop.
+    let has_them_only_in_log = |cluster: &Cluster| {
+        let mut files = files_in(&cluster.node(0).data_dir());
+        !(VALUES..VALUES + 3).any(|key| spoil(&mut files, "tables", key))
+    };
+    let mut clusters = std::iter::repeat_with(fill_and_stop_node).take(10);
+    clusters.find(has_them_only_in_log).expect("a node stops before its next checkpoint")
+}
+
+fn fill_and_stop_node() -> Cluster {
     let flags = ["--mode", "strong", "--partitions", "2", "--memory-budget", "1MB"];
     let mut cluster = Cluster::start(1, Options::default().disks().flags(&flags));
     (0..VALUES).for_each(|key| cluster.put(0, &key.to_string(), &value(key)));
