@@ -9,6 +9,7 @@
 //! 5. Afterwards, `removed_kinds` lets an operator delete the data of the kinds that the new version no longer has.
 
 pub(crate) mod changed_methods;
+mod generated_cookies;
 mod read_only_workers;
 pub(crate) mod readiness;
 pub(crate) mod removed_kinds;

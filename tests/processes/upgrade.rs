@@ -116,6 +116,34 @@ fn a_cluster_with_the_old_default_becomes_strong_and_rejects_the_old_program() {
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
+fn a_deploy_stops_while_the_upgraded_nodes_have_generated_different_cookies() {
+    let mut cluster = start_old(options());
+    let cookie_of = |cluster: &Cluster, number: usize| cluster.node(number).state_dir().join("tumen/cookie");
+    let wait_for_probe = |cluster: &Cluster, text: &str| {
+        wait_until("the probe of the second node has its result", PATIENCE, || {
+            let args = ["ready", "--replicas", "all", "--http", &cluster.node(1).http];
+            let output = bare().args(args).output().unwrap();
+            let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            check(printed.contains(text) && output.status.success() == (text == "ready"), || printed.clone())
+        });
+    };
+    replace(&mut cluster, 0, Program::New(&[]));
+
+    cluster.terminate(1);
+    std::fs::write(cookie_of(&cluster, 1), "generated-by-another-user-of-this-machine").unwrap();
+    cluster.node_mut(1).other_version = None;
+    cluster.launch(1);
+    wait_for_probe(&cluster, "cookie from node-1 to this node");
+
+    std::fs::copy(cookie_of(&cluster, 0), cookie_of(&cluster, 1)).unwrap();
+    replace(&mut cluster, 1, Program::New(&[]));
+    wait_for_probe(&cluster, "ready");
+    replace(&mut cluster, 2, Program::New(&[]));
+    wait_for(&cluster, "0.2.0", "strong");
+}
+
+#[test]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn a_cluster_that_chose_async_keeps_it() {
     let mut cluster = start_old(options().flags(&["--mode", "async"]));
     let keys = write_during(&mut cluster, 0, |cluster| {
