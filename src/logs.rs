@@ -17,6 +17,7 @@ use std::io::IsTerminal;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
@@ -100,7 +101,8 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
         }
     };
 
-    let subscriber = tracing_subscriber::registry().with(levels).with(repeats).with(lines).with(exporter);
+    let subscriber = tracing_subscriber::registry().with(levels).with(filter_fn(filter::has_no_secrets));
+    let subscriber = subscriber.with(repeats).with(lines).with(exporter);
     subscriber.try_init().map_err(|_| LogError::NotOurs)?;
     if let Some(error) = export_error {
         tracing::error!(error, "traces are not exported");

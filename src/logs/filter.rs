@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -61,6 +62,13 @@ impl Directives {
     }
 }
 
+/// Returns false for the lines that no directive may enable. At the level `trace`, the HTTP client prints its requests, which
+/// contain the tokens for Kubernetes and for the export of traces.
+pub(super) fn has_no_secrets(line: &Metadata<'_>) -> bool {
+    let library = line.target().split("::").next();
+    *line.level() != Level::TRACE || !matches!(library, Some("ureq" | "ureq_proto"))
+}
+
 /// Splits a directive into its target and its level, if it has one.
 fn split(text: &str) -> (&str, Option<LevelFilter>) {
     if let Ok(level) = text.parse() {
@@ -99,6 +107,20 @@ mod tests {
         assert!(one.parse().is_ok());
         let span = started.with("tumen[request{key=\"a\"}]=debug").unwrap();
         assert!(span.parse().is_ok(), "{span}");
+    }
+
+    #[test]
+    fn no_level_shows_the_requests_of_the_http_client() {
+        use tracing_subscriber::layer::SubscriberExt;
+
+        let levels = Directives::read("trace,ureq_proto=trace").parse().unwrap();
+        let secrets = tracing_subscriber::filter::filter_fn(has_no_secrets);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(levels).with(secrets), || {
+            assert!(!tracing::enabled!(target: "ureq_proto::util", Level::TRACE));
+            assert!(!tracing::enabled!(target: "ureq", Level::TRACE));
+            assert!(tracing::enabled!(target: "ureq::run", Level::DEBUG));
+            assert!(tracing::enabled!(target: "tumen", Level::TRACE));
+        });
     }
 
     #[test]
