@@ -3,6 +3,7 @@
 import math
 import statistics
 import sys
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -66,10 +67,11 @@ def tables(program: Path, loads: list[float], rounds: int, deadlines: int) -> st
 def measure_together(program: Path, case: Case, deadlines: int, loads: list[float]) -> list[tuple[float, Figures]]:
     seconds = deadlines * case.deadline
     after = case.rest * case.deadline
-    start = partial(run, seconds=90 + seconds + after)
-    with ThreadPoolExecutor(case.nodes * len(loads)) as pool:
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(case.nodes * len(loads)) as pool:
         clusters = []
         for number, load in enumerate(loads):
+            # The nodes of a cluster find their generated cookie there.
+            start = partial(run, seconds=90 + seconds + after, XDG_STATE_HOME=f"{folder}/{number}")
             seed = case.first_port + number * case.nodes
             clusters.append(
                 [
