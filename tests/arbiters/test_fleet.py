@@ -1,5 +1,6 @@
 """Two pods whose singleton writes to a database, with each kind of arbiter. Times are printed, and not checked."""
 
+import functools
 import json
 import random
 import signal
@@ -160,7 +161,7 @@ class Fleet:
             pod.command(f"cluster former-copies --delete {place} --yes")
         self.assertIn("keeps no copy", pod.command("cluster former-copies"))
 
-    def test_connections_that_a_firewall_forgets_pause_nothing(self):
+    def test_connections_that_a_firewall_forgets_are_replaced_and_pause_no_singleton(self):
         pod = self.join()
         self.fill(pod, 100)
         sockets = run(f"ss --tcp --numeric --processes dport = {self.PORT}").splitlines()
@@ -171,7 +172,18 @@ class Fleet:
         rules = f"type filter hook input priority 0; tcp sport {{ {', '.join(ports)} }} drop;"
         run("nft", f"add table inet cut {{ chain input {{ {rules} }}; }}")
         self.addCleanup(run, "nft delete table inet cut")
-        values = self.fill(pod, 100)
+
+        # A change waits for the copy, and fails until the request on a dead connection has timed out. The copy has two connections
+        # to Kubernetes, which are replaced in turn.
+        values = {f"/meta/key-{number}": random.randbytes(50).hex() for number in range(100)}
+        stalled = 0
+        for key, value in values.items():
+            sent = time.time()
+            wait_for("an acknowledged change", functools.partial(pod.put, key, value))
+            took = time.time() - sent
+            stalled += took if took > 1 else 0
+        print(f"\n    changes stalled for {stalled:.1f} s", end=" ", flush=True)
+        self.assertLess(stalled, 1.5 * WINDOW_SECONDS)
         time.sleep(2 * WINDOW_SECONDS)
         self.report("the connections were replaced")
 
