@@ -104,7 +104,13 @@ class Jobs(unittest.TestCase):
         other = next(pod for pod in self.pods if pod is not host)
         wait_for("the reason", lambda: "blocks" in other.doctor())
         self.behaviour.unlink()
-        wait_for("the successor", lambda: len(self.lines()) == starts + 2)
+
+        # The job can't be dropped, so its process exits before the successor starts.
+        self.assertEqual(host.process.wait(30), 1)
+        self.assertEqual(len(self.lines()), starts)
+        with self.events.open("a") as events:
+            events.write("end singleton\n")
+        wait_for("the successor", lambda: self.running() == ["singleton"])
 
     def test_long_run(self):
         self.start("scheduled")

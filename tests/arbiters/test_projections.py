@@ -19,6 +19,8 @@ SOURCE = Path(__file__).resolve().parents[2] / "examples/checkout.rs"
 PORT = 5460
 DATABASE_URL = f"postgres://plain@127.0.0.1:{PORT}/postgres?sslmode=disable"
 NODES = range(3)
+# The first node generates it.
+TOKEN_FILE = FOLDER / ".local/state/tumen/token"
 
 
 def address(number):
@@ -64,8 +66,10 @@ class Checkout(unittest.TestCase):
 
         def attempt():
             url = address(next(self.requests) % len(NODES)) + path
+            request = urllib.request.Request(url, body, {} if is_query else headers)
+            request.add_header("authorization", f"Bearer {TOKEN_FILE.read_text().strip()}")
             try:
-                with opener.open(urllib.request.Request(url, body, {} if is_query else headers), timeout=20) as reply:
+                with opener.open(request, timeout=20) as reply:
                     return reply.status == 200 and [reply.read().decode()]
             except urllib.error.HTTPError as error:
                 raise OSError(error.read().decode()) from None

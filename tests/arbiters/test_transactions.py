@@ -123,7 +123,8 @@ class Transactions(unittest.TestCase):
 
         locker = Process("locker", ["psql", self.database.url, "--command", f"{copy} FOR UPDATE; SELECT pg_sleep(6)"])
         time.sleep(1)
-        self.voter.put("/meta/password", "a secret")
+        # The change is acknowledged only once the lock is released.
+        wait_for("the change", lambda: self.voter.put("/meta/password", "a secret"))
         locker.process.wait()
         wait_for("the next copy", lambda: self.database.sql(copy) != before)
 
