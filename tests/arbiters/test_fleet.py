@@ -173,8 +173,8 @@ class Fleet:
         run("nft", f"add table inet cut {{ chain input {{ {rules} }}; }}")
         self.addCleanup(run, "nft delete table inet cut")
 
-        # A change waits for the copy, and fails until the request on a dead connection has timed out. The copy has two connections
-        # to Kubernetes, which are replaced in turn.
+        # A change waits for the copy, and fails until the request on a dead connection has timed out.
+        # The copy has two connections to Kubernetes, which are replaced in turn.
         values = {f"/meta/key-{number}": random.randbytes(50).hex() for number in range(100)}
         stalled = 0
         for key, value in values.items():
