@@ -856,11 +856,11 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Announces no release, as a node of 0.1.14 does, for tumen's own tests.
+    /// Announces the previous release, for tumen's own tests.
     #[cfg(feature = "testing")]
     #[doc(hidden)]
-    pub const fn hide_release(mut self) -> Self {
-        self.application.release = tumen_core::cluster::deploys::release::Release::V0_1_14;
+    pub const fn announce_previous_release(mut self) -> Self {
+        self.application.release = tumen_core::cluster::deploys::release::Release::V0_2_0;
         self
     }
 

@@ -136,8 +136,6 @@ settings_table! {
         maybe bootstrap_expect: u32 [in "1" to "1000"];
         /// Number of nodes that must be present before the partitions are first assigned.
         plain min_nodes: u32 = "1" [in "1" to "1000"];
-        /// Has no effect, because a new cluster always starts with data format 3. Any other value is rejected.
-        plain initial_format: u32 = "3" [in "3" to "3"];
     }
     "Settings of the whole cluster" {
         /// Number of partitions, which cannot change after the cluster is bootstrapped. With fewer than four partitions

@@ -182,17 +182,6 @@ pub use self::worker::context::Context;
 pub use self::worker::handle::Worker;
 pub use self::worker::worker_ref::WorkerRef;
 
-// The manual and the examples of 0.1.14 show these second paths. rustdoc shows each item in its module.
-#[doc(hidden)]
-pub use self::{
-    admin::CreateOutcome,
-    cluster::{ClusterEvent, ConfigEvent, CreatePolicy, EventKind, NodeName, SplitPolicy, Term},
-    entity::EventId,
-    names::NameEvent,
-    partitions::Partition,
-    worker::{Backup, StoredState},
-};
-
 #[cfg(any(doc, doctest))]
 tumen_macros::manual!();
 

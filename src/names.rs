@@ -71,10 +71,8 @@ pub use child_ref::ChildRef;
 pub(crate) use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
 pub use saved::SavedState;
-pub(crate) use schedules::Schedule;
-// The manual of 0.1.14 shows these second paths.
-#[doc(hidden)]
-pub use self::{schedules::ScheduledRun, spec::ChildSpec};
+pub(crate) use schedules::{Schedule, ScheduledRun};
+pub(crate) use spec::ChildSpec;
 pub(crate) use tree::tree_error;
 /// The reason why a name could not be claimed, or a child could not be started. Used in
 /// [`Error::Name`](crate::Error::Name).

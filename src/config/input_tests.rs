@@ -184,17 +184,6 @@ fn a_secret_keeps_the_spelling_that_other_nodes_may_have() {
 }
 
 #[test]
-fn the_initial_format_can_only_be_3() {
-    for source in sources() {
-        assert!(resolve([layer(source.clone(), "initial_format", "3")]).is_ok());
-        for text in ["2", "4", "newest"] {
-            let reason = resolve([layer(source.clone(), "initial_format", text)]).unwrap_err();
-            assert!(reason.contains("remove this setting"), "{reason}");
-        }
-    }
-}
-
-#[test]
 fn a_flag_is_no_value_of_the_flag_before_it() {
     let reason = resolve([layer(Source::Flag, "data_dir", "--mode=sync")]).unwrap_err();
     assert!(reason.ends_with("--data-dir has no value, because another flag follows it"), "{reason}");

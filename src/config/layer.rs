@@ -230,10 +230,6 @@ impl Layer {
             ("handover_bytes_per_second", [rate]) => {
                 Size::parse_input(rate).map(|size| self.values.handover_bytes_per_second = Some(size.0))
             }
-            ("initial_format", _) if cleaned(&text) != "3" => Err(
-                "is not supported, because a new cluster always starts with format 3; remove this setting"
-                    .into(),
-            ),
             _ => self.values.read(setting.name, texts),
         };
         match read {

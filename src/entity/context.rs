@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
 use tumen_actors::entities::EntityScope;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::entities::{Calendar, Reminder, ReminderError, ReminderRule};
 use tumen_core::names::FencingToken;
 use tumen_core::partitions::entry::Changes;
@@ -167,9 +166,7 @@ impl<E: Entity> EntityContext<E> {
         subject: &dyn Fn() -> Option<u64>,
     ) -> Result<()> {
         self.check_not_deleted("a reminder")?;
-        let allows_plans =
-            rule.needs_plan() && self.node_handle().snapshot().is_some_and(|it| it.is_at(Release::V0_2_0));
-        let calendar = Calendar { now: self.scope.clock.unix(), allows_plans, read_cron };
+        let calendar = Calendar { now: self.scope.clock.unix(), allows_plans: true, read_cron };
         let replaced = self.find_reminder(schedules::name_of(stored)).map(|reminder| reminder.name.clone());
 
         let reminders = &mut self.scope.reminders;

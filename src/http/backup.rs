@@ -128,14 +128,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     };
 
     let unregistered = app.node.backups().unregistered_kinds().await;
-    // The command of 0.1.14 reads these.
-    let support = shapes::RestoreSupport {
-        can_replace: true,
-        has_cuts: true,
-        can_restore_entity: true,
-        has_message_ids: true,
-        has_present_effect_ids: true,
-    };
+    let support = shapes::RestoreSupport { has_cuts: true };
     let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
     Ok(Json(Contents {
         contents,

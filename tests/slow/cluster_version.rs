@@ -15,7 +15,7 @@ const KINDS: &[Kind] = &[Kind::Credits, Kind::Wallet];
 
 /// A node of 0.1.14, with its default mode.
 fn old(node: Builder) -> Builder {
-    register(node, KINDS).hide_release().mode(Mode::Async)
+    register(node, KINDS).announce_previous_release().mode(Mode::Async)
 }
 
 fn new(node: Builder) -> Builder {
@@ -55,7 +55,7 @@ async fn a_new_cluster_begins_at_this_version_and_rejects_an_older_node() {
         assert_eq!(cluster.any_node().admin().cluster_version().unwrap(), "0.2.0");
         assert_eq!(cluster.any_node().snapshot().unwrap().users().spec.mode, Mode::Strong);
 
-        cluster.deploy(|node| new(node).hide_release());
+        cluster.deploy(|node| new(node).announce_previous_release());
         let number = cluster.add_node().await;
         sleep(10 * SECOND).await;
         assert_eq!(cluster.node(0).snapshot().unwrap().members.len(), 3);
@@ -158,8 +158,11 @@ async fn the_next_leader_completes_a_raise_that_has_begun() {
 
 #[tokio::test]
 async fn pods_that_restart_together_keep_the_version_that_the_operator_chose() {
-    let cluster =
-        TestCluster::new(2).seed(1).arbiter().start(|node| node.hide_release().mode(Mode::Async)).await;
+    let cluster = TestCluster::new(2)
+        .seed(1)
+        .arbiter()
+        .start(|node| node.announce_previous_release().mode(Mode::Async))
+        .await;
     deploy(&cluster, |node| node.upgrade(UpgradePolicy::Manual)).await;
     for version in ["0.1.14", "0.2.0"] {
         cluster.kill_all().await;

@@ -173,23 +173,13 @@ pub struct UnfinishedRestore {
     pub message: String,
 }
 
-/// Additional fields in the response to `GET /backup`: the types of restore that the cluster currently
-/// supports.
+/// An additional field in the response to `GET /backup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RestoreSupport {
-    /// `true` if all nodes can check records, delete data for a restore, and restore single partitions.
-    pub can_replace: bool,
-    /// `true` if all nodes can take a consistent snapshot of their data, restore idempotency keys, and pause
-    /// all work.
+    /// Always `true`. Without it, the command of 0.2.0 rejects a restore.
     pub has_cuts: bool,
-    /// `true` if all nodes can restore one entity while the application runs.
-    pub can_restore_entity: bool,
-    /// `true` if that restore recognises messages by their ids.
-    pub has_message_ids: bool,
-    /// `true` if all nodes derive the ids of effects as this version does.
-    pub has_present_effect_ids: bool,
 }
 
 /// Body of `POST /backup/kinds/{kind}/{partition}/clear`, and its response.

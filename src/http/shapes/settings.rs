@@ -86,7 +86,7 @@ pub struct ClusterLease {
     /// The length that the lease will have after the change that is in progress. `null` if no change is in
     /// progress.
     pub changing_to_ms: Option<u64>,
-    /// Always empty. The command of 0.1.14 requires the field.
+    /// Always empty. The command of 0.2.0 requires the field.
     pub older_nodes: Vec<String>,
     /// A human-readable summary of the other fields.
     pub message: String,

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use tumen::names::ChildSpec;
+use tumen::ChildSpec;
 
 use super::keeping::{noise, start_again};
 use super::{Job, SECOND, TRACES, WINDOW, assert_reason, draw, replaced_within, setup, start, trace};

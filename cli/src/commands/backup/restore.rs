@@ -23,8 +23,7 @@ use indicatif::{HumanCount, ProgressBar};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tumen::__cli::shapes::{
-    BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, RestoreSupport, Restored,
-    UnfinishedRestore,
+    BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored, UnfinishedRestore,
 };
 use tumen::admin::MessageBacklog;
 use tumen_core::cluster::backup::restore::AWAITED;
@@ -169,7 +168,6 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_without(&args.without, &Vec::from_iter(known))?;
 
     archive.check_all()?;
-    check_data_format(client)?;
     if args.entity.is_some() || !args.partition.is_empty() {
         check_not_awaited(client)?;
     }
@@ -298,15 +296,6 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 /// The location of a backup, as health and status show it.
 fn source_of(archive: &Archive) -> String {
     std::path::absolute(&archive.dir).unwrap_or_else(|_| archive.dir.clone()).display().to_string()
-}
-
-/// Rejects a cluster of 0.1.14 in data format 2, which can neither restore idempotency keys nor restart its actors.
-fn check_data_format(client: &Client) -> Result<(), CliError> {
-    if client.get::<RestoreSupport>("/backup")?.value.has_cuts {
-        return Ok(());
-    }
-    let reason = "a restore needs data format 3. Nothing was changed. Run `tumen cluster upgrade` first";
-    Err(CliError::Backup(reason.into()))
 }
 
 /// Rejects a backup with gaps, unless the operator accepts them.
