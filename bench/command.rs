@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use tumen::config::Value;
@@ -20,9 +20,10 @@ use crate::bench::{
     projections, pubsub, route, skew, streams, tables, tls, waits, write,
 };
 
-/// Options of `tumen bench`.
-#[derive(Clone, Debug, Args)]
-pub struct BenchArgs {
+/// Run a benchmark and compare the result with a reference.
+#[derive(Clone, Debug, Parser)]
+#[command(version, max_term_width = 110)]
+pub(crate) struct BenchArgs {
     /// Benchmark to run.
     name: Bench,
     /// Print the figures as JSON.
@@ -93,8 +94,8 @@ pub struct BenchArgs {
 }
 
 /// Options of a child process of a benchmark.
-#[derive(Clone, Debug, Args)]
-pub struct ChildArgs {
+#[derive(Clone, Debug, Parser)]
+pub(crate) struct ChildArgs {
     /// Transport to measure.
     contestant: Contestant,
     /// Role of this process.
@@ -277,7 +278,7 @@ fn measure_skew(args: &BenchArgs) -> Result<skew::Figures, Box<dyn Error>> {
 }
 
 /// Runs one benchmark. `allocations` returns the number of allocations that the current thread has made.
-pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64) -> ExitCode {
+pub(crate) fn run_bench(args: &BenchArgs, allocations: fn() -> u64) -> ExitCode {
     match args.name {
         Bench::Route => {
             let figures = route::measure(allocations);
@@ -383,7 +384,7 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64) -> ExitCode {
 }
 
 /// Runs one child process of `bench calls` or `bench write`.
-pub fn run_child(args: ChildArgs) -> ExitCode {
+pub(crate) fn run_child(args: ChildArgs) -> ExitCode {
     let ChildArgs { contestant, part, threads, to } = args;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.max(1) as usize)
@@ -613,4 +614,25 @@ fn print_figures<T: Serialize>(json: bool, figures: &T, for_people: impl FnOnce(
 fn print_error(what: &impl std::fmt::Display) {
     // A closed stderr leaves no place to report the error to.
     let _ = writeln!(std::io::stderr(), "tumen: {what}");
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::error::ErrorKind;
+
+    use super::*;
+
+    /// The command passes these arguments on without parsing them.
+    #[test]
+    fn every_released_command_line_still_parses() {
+        let released = include_str!("../cli/src/commands/deploys/released_lines.txt");
+        let lines: Vec<_> = released.lines().filter(|line| line.starts_with("tumen bench ")).collect();
+        assert!(!lines.is_empty());
+
+        for line in lines {
+            if let Err(err) = BenchArgs::try_parse_from(line.split_whitespace().skip(1)) {
+                assert_eq!(err.kind(), ErrorKind::DisplayHelp, "{line}\n{err}");
+            }
+        }
+    }
 }

@@ -15,15 +15,15 @@ use serde::Serialize;
 use tumen::__cli::shapes::ClusterLease;
 use tumen::config::Value;
 use tumen_core::cluster::placement::snapshot::Mode;
+use tumen_demo::change::ObservedCluster;
+use tumen_demo::cluster_error::ClusterError;
+use tumen_demo::fleet::Fleet;
+use tumen_demo::http_client::HttpClient;
+use tumen_demo::load::{LoadGenerator, Workload};
+use tumen_demo::probes::Probes;
+use tumen_demo::{DemoError, keys_of, millis};
 
 use super::measuring::print_step;
-use crate::demo::change::ObservedCluster;
-use crate::demo::cluster_error::ClusterError;
-use crate::demo::fleet::Fleet;
-use crate::demo::http_client::HttpClient;
-use crate::demo::load::{LoadGenerator, Workload};
-use crate::demo::probes::Probes;
-use crate::demo::{DemoError, keys_of, millis};
 
 /// Number of nodes.
 const NODES: u32 = 3;

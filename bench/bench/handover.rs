@@ -24,16 +24,16 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tumen::__cli::shapes::{Moves, Ready};
+use tumen_demo::change::ObservedCluster;
+use tumen_demo::cluster_error::ClusterError;
+use tumen_demo::fleet::Fleet;
+use tumen_demo::http_client::HttpClient;
+use tumen_demo::{DemoError, millis};
 
 use self::control::TopicLatency;
 use self::writers::{WriteGaps, Writers, fill};
 use super::measuring::print_step;
 use super::processes::ProcessError;
-use crate::demo::change::ObservedCluster;
-use crate::demo::cluster_error::ClusterError;
-use crate::demo::fleet::Fleet;
-use crate::demo::http_client::HttpClient;
-use crate::demo::{DemoError, millis};
 
 /// Number of nodes.
 const NODES: u32 = 3;

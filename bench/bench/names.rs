@@ -12,11 +12,11 @@ pub(in crate::bench) mod client;
 use std::time::Instant;
 
 use serde::Serialize;
+use tumen_demo::millis;
 
 use super::measuring::{print_step, resident_mb, round_to_hundredths};
 use super::processes::{BenchProcess, ProcessError};
 use super::protocol::{BenchCommand, Contestant, Role};
-use crate::demo::millis;
 
 /// Number of nodes.
 pub(super) const NODES: usize = 3;

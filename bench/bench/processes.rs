@@ -10,9 +10,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tumen::config::SETTINGS;
+use tumen_demo::child_process::ChildProcess;
 
 use super::protocol::{BenchCommand, Contestant, Role};
-use crate::child_process::ChildProcess;
 
 /// Time for the result of an order of `bench names` or `bench children`. Each wait within an order has a shorter limit.
 const NAMES_WITHIN: Duration = Duration::from_secs(300);

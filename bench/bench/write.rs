@@ -25,6 +25,8 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tumen::config::Value;
 use tumen_core::cluster::placement::snapshot::Mode;
+use tumen_demo::DemoError;
+use tumen_demo::fleet::Fleet;
 
 use self::bare_rpc::BareRpc;
 pub(crate) use self::steady::MemoryRun;
@@ -32,8 +34,6 @@ use super::load::LoadResult;
 use super::measuring::{load_average, median, millis, print_step, ratio, resident_mb, round_to_hundredths};
 use super::processes::{BenchProcess, ProcessError};
 use super::protocol::{BenchCommand, Contestant, Role};
-use crate::demo::DemoError;
-use crate::demo::fleet::Fleet;
 
 /// Number of nodes without the client.
 const NODES: u32 = 3;

@@ -9,6 +9,7 @@
 //! wrong usage. `ready`, `health`, `doctor` and `ok-to-stop` report their findings through it.
 
 mod backup;
+mod bench;
 mod children;
 mod client;
 mod completions;
@@ -38,7 +39,6 @@ mod topics;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use tumen_bench::command as bench;
 
 pub(crate) use self::backup::archive::Manifest;
 use self::output::print_error;
@@ -58,11 +58,8 @@ enum Command {
     /// Run a demo bank on a local cluster of processes, show how the cluster recovers from a killed node, and serve its
     /// dashboard.
     Demo(demo::DemoArgs),
-    /// Run a benchmark and compare the result with a reference.
+    /// Run a benchmark and compare the result with a reference. Needs the program `tumen-bench` in the same folder.
     Bench(bench::BenchArgs),
-    /// Run one of the processes that `bench calls` and `bench write` start.
-    #[command(hide = true)]
-    BenchChild(bench::ChildArgs),
     /// Check whether a node can accept requests, as GET /ready does. Exits with 0 if it can, and with 1 if it can't or
     /// doesn't respond.
     Ready(health::ready::ReadyArgs),
@@ -77,10 +74,9 @@ enum Command {
     Completions(completions::CompletionsArgs),
 }
 
-/// Parses the command line and runs the command. `allocations` returns the number of allocations that the current thread has
-/// made.
-pub fn main(allocations: fn() -> u64) -> ExitCode {
-    // The demonstration and the benchmarks open hundreds of connections too.
+/// Parses the command line and runs the command.
+pub fn main() -> ExitCode {
+    // The demonstration opens hundreds of connections too.
     tumen_actors::platform::open_files::raise_limit();
     let matches = help::with_groups(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|err| err.format(&mut Cli::command()).exit());
@@ -93,8 +89,7 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
             }
         },
         Command::Demo(args) => run_async(demo::run_demo(args)),
-        Command::Bench(args) => bench::run_bench(&args, allocations),
-        Command::BenchChild(args) => bench::run_child(args),
+        Command::Bench(args) => bench::run(&args),
         Command::Data(command) => exit_code(command.run().map(|()| ExitCode::SUCCESS)),
         Command::Certs(args) => security::certs::run(args),
         Command::Ready(args) => exit_code(health::ready::run(&args)),

@@ -9,7 +9,7 @@ use tumen_actors::{durable, private_files};
 use super::data_location::user_state_dir;
 use super::{Secret, Value, Warning, secret_file};
 
-/// A secret that tumen generates. Only for the packages `tumen-cli` and `tumen-bench`; it may change in every version.
+/// A secret that tumen generates. Only for the packages `tumen-cli` and `tumen-demo`; it may change in every version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GeneratedSecret {
     /// The cookie.

@@ -530,7 +530,6 @@ fn wrong_usage_is_exit_code_2() {
         "plan --add many",
         "demo --nodes 0",
         "demo --partitions 0",
-        "bench speed",
         "node --lease",
         "node --cookie secret",
     ] {
@@ -540,6 +539,29 @@ fn wrong_usage_is_exit_code_2() {
     }
     let (code, out, _) = outcome(tumen("--help").output().unwrap());
     assert!(code == 0 && ["node", "demo", "bench", "plan", "watch"].iter().all(|word| out.contains(word)));
+}
+
+/// Needs `cargo build --workspace --bins`.
+#[test]
+fn bench_passes_its_arguments_to_the_benchmarks() {
+    let (code, out, err) = outcome(tumen("bench speed").output().unwrap());
+    assert_eq!((code, out.as_str()), (2, ""), "{err}");
+    assert!(err.contains("speed"), "{err}");
+
+    let (code, out, err) = outcome(tumen("bench --help").output().unwrap());
+    assert_eq!(code, 0, "{err}");
+    assert!(out.contains("--rounds"), "{out}");
+}
+
+#[test]
+fn bench_says_how_to_get_the_benchmarks() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let alone = dir.path().join("tumen");
+    fs::hard_link(env!("CARGO_BIN_EXE_tumen"), &alone).unwrap();
+
+    let (code, out, err) = outcome(Command::new(alone).args(["bench", "route"]).output().unwrap());
+    assert_eq!((code, out.as_str()), (1, ""), "{err}");
+    assert!(err.contains("cargo install --path bench"), "{err}");
 }
 
 #[test]

@@ -43,7 +43,7 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
     ("src/http", "app openapi operations requests routes server shapes testing"),
     (
         "cli/src/commands",
-        "client completions confirmation demo help interrupt node operator output paths reference runtime",
+        "bench client completions confirmation demo help interrupt node operator output paths reference runtime",
     ),
 ];
 

@@ -7,11 +7,11 @@ use tumen::Node;
 use tumen::names::echo::{Echo, Say};
 use tumen::shards::{ShardSet, ShardStatus};
 use tumen_actors::task;
+use tumen_demo::millis;
 
 use crate::bench::names::NODES;
 use crate::bench::names::client::{WITHIN, kill_process};
 use crate::bench::order_error::OrderError;
-use crate::demo::millis;
 
 /// Name of the set. It has no shards until the first resize.
 pub(in crate::bench) const SET: &str = "echoes";

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tumen_core::partitioner::Partitioner;
+use tumen_demo::DemoError;
+use tumen_demo::http_client::{HttpClient, RequestOutcome};
 
 use super::Size;
-use crate::demo::DemoError;
-use crate::demo::http_client::{HttpClient, RequestOutcome};
 
 /// Pause of a client after a write. With it, all clients together keep two cores busy.
 const PAUSE: Duration = Duration::from_millis(10);

@@ -10,12 +10,12 @@ use tumen::names::echo::{Echo, Say};
 use tumen_actors::task;
 use tumen_core::cluster::placement::snapshot::GroupPlan;
 use tumen_core::names::{ActorAddress, Name, directory_of};
+use tumen_demo::millis;
 
 use crate::bench::children::shards;
 use crate::bench::load::for_each_number;
 use crate::bench::order_error::OrderError;
 use crate::bench::protocol::{BenchCommand, reject, write_result};
-use crate::demo::millis;
 
 /// Timeout of a claim or a start.
 pub(in crate::bench) const WITHIN: Duration = Duration::from_secs(60);

@@ -49,8 +49,8 @@ def write(options: Namespace, target: Path) -> None:
     options.tumen = folder / "tumen"
     options.counter = folder / "compare-counter"
     options.program = folder / "compare-messages"
-    for program in (options.tumen, options.counter, options.program):
-        Program(program, "--programs", "cargo build --release -p tumen-cli -p tumen-compare").require()
+    for program in (options.tumen, folder / "tumen-bench", options.counter, options.program):
+        Program(program, "--programs", "cargo build --release -p tumen-cli -p tumen-bench -p tumen-compare").require()
 
     size = TRIAL if options.trial else replace(FULL, rounds=options.rounds)
     run = Run(options, Programs.locate(options), size)
@@ -78,7 +78,7 @@ def write(options: Namespace, target: Path) -> None:
 def build(profile: str) -> None:
     print(f"building the programs with the profile {profile}", file=sys.stderr)
     cargo = [tools.find("cargo", "Rust"), "build", "--manifest-path", ROOT / "Cargo.toml", "--profile", profile]
-    tools.output(*cargo, "-p", "tumen-cli", "-p", "tumen-compare", seconds=None)
+    tools.output(*cargo, "-p", "tumen-cli", "-p", "tumen-bench", "-p", "tumen-compare", seconds=None)
 
 
 def copy_pages(folder: Path) -> Path:

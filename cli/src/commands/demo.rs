@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use tumen_bench::demo::{self, Options};
+use tumen_demo::{NODES_MAX, Options};
 
 /// Options of `tumen demo`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DemoArgs {
     /// Number of nodes to start.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(demo::NODES_MAX)))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     pub(super) nodes: u32,
     /// Number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
@@ -26,5 +26,5 @@ pub(super) struct DemoArgs {
 /// Runs the demonstration.
 pub(super) async fn run_demo(args: DemoArgs) -> ExitCode {
     let DemoArgs { nodes, partitions, once, json } = args;
-    demo::run(Options { nodes, partitions, once, json }).await
+    tumen_demo::run(Options { nodes, partitions, once, json }).await
 }

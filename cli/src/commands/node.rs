@@ -9,9 +9,9 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use tumen::__cli::Signals;
 use tumen::config::{Config, ConfigErrors, Layer, SETTINGS, Setting, Source, Value};
 use tumen::{Node, logs};
+use tumen_demo::child_process;
 
 use super::output::{print_error, print_line};
-use tumen_bench::child_process;
 
 /// Default HTTP address of `tumen node`. The operator commands use the same default.
 const HTTP_PRESET: &str = "127.0.0.1:8080";
@@ -88,7 +88,7 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
     // to a key.
     let available = config.consistency.is_available();
     let builder = Node::configured(config).echo();
-    let builder = if has_bank { tumen_bench::demo::with_bank(builder) } else { builder };
+    let builder = if has_bank { tumen_demo::with_bank(builder) } else { builder };
 
     let starting = tokio::spawn(end_while_starting(while_starting));
     let started = if available { builder } else { builder.kv() }.start().await;

@@ -35,7 +35,7 @@ const TAIL_LINES: usize = 15;
 
 /// All nodes. Dropping the fleet kills them.
 #[derive(Debug)]
-pub(crate) struct Fleet {
+pub struct Fleet {
     flags: Vec<String>,
     variables: Vec<(&'static str, OsString)>,
     /// Number of nodes that found the cluster.
@@ -51,13 +51,13 @@ pub(crate) struct Fleet {
 
 /// The addresses of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeAddresses {
+pub struct NodeAddresses {
     /// The node's name.
-    pub(crate) name: String,
+    pub name: String,
     /// Address of the cluster port, as `host:port`.
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// Address of the HTTP interface, as `host:port`.
-    pub(crate) http: String,
+    pub http: String,
 }
 
 impl Fleet {
@@ -65,11 +65,7 @@ impl Fleet {
     ///
     /// # Errors
     /// The directory for the logs cannot be created, or there is no free port.
-    pub(crate) fn new(
-        count: u32,
-        flags: Vec<String>,
-        interrupted: Arc<AtomicBool>,
-    ) -> Result<Self, DemoError> {
+    pub fn new(count: u32, flags: Vec<String>, interrupted: Arc<AtomicBool>) -> Result<Self, DemoError> {
         let dir =
             std::env::temp_dir().join(format!("tumen-{}-{:x}", std::process::id(), rand::random::<u32>()));
         fs::create_dir_all(&dir).map_err(|err| DemoError::Logs { path: dir.clone(), why: err })?;
@@ -89,21 +85,21 @@ impl Fleet {
 
     /// Gives each node a data directory, so that its state survives a restart.
     #[must_use]
-    pub(crate) fn with_disks(mut self) -> Self {
+    pub fn with_disks(mut self) -> Self {
         self.disks = true;
         self
     }
 
     /// Sets the number of worker threads per node.
     #[must_use]
-    pub(crate) fn with_threads(mut self, threads: usize) -> Self {
+    pub fn with_threads(mut self, threads: usize) -> Self {
         self.threads = Some(threads);
         self
     }
 
     /// Gives each node these environment variables.
     #[must_use]
-    pub(crate) fn with_variables(mut self, variables: &[(&'static str, OsString)]) -> Self {
+    pub fn with_variables(mut self, variables: &[(&'static str, OsString)]) -> Self {
         self.variables = variables.to_vec();
         self
     }
@@ -112,7 +108,7 @@ impl Fleet {
     ///
     /// # Errors
     /// There is no free port.
-    pub(crate) fn add(&mut self) -> Result<usize, DemoError> {
+    pub fn add(&mut self) -> Result<usize, DemoError> {
         let node = self.nodes.len();
         self.nodes
             .push(NodeAddresses { name: format!("node-{}", node + 1), ..choose_addresses(1)?.remove(0) });
@@ -123,7 +119,7 @@ impl Fleet {
     ///
     /// # Errors
     /// The node does not run.
-    pub(crate) fn cut_off(&self, node: usize, is_cut_off: bool) -> Result<(), DemoError> {
+    pub fn cut_off(&self, node: usize, is_cut_off: bool) -> Result<(), DemoError> {
         let mut running = self.running.lock();
         let input = running.get_mut(node).and_then(|child| child.as_mut()?.input());
         let sent =
@@ -136,7 +132,7 @@ impl Fleet {
     ///
     /// # Errors
     /// A node exits, or does not serve in time.
-    pub(crate) fn start(&mut self) -> Result<Duration, DemoError> {
+    pub fn start(&mut self) -> Result<Duration, DemoError> {
         let mut tries = 0;
         loop {
             tries += 1;
@@ -158,7 +154,7 @@ impl Fleet {
     ///
     /// # Errors
     /// The process cannot be started.
-    pub(crate) fn launch(&self, node: usize) -> Result<(), DemoError> {
+    pub fn launch(&self, node: usize) -> Result<(), DemoError> {
         let spawn = |reason| DemoError::Spawn { node: self.nodes[node].name.clone(), why: reason };
         let mut command = self.command(node).map_err(spawn)?;
         let child = ChildProcess::spawn(&mut command).map_err(spawn)?;
@@ -209,7 +205,7 @@ impl Fleet {
     }
 
     /// Kills one node as `kill -9` does and waits for its end. Returns the time at which the signal was sent.
-    pub(crate) fn kill(&self, node: usize) -> Option<Instant> {
+    pub fn kill(&self, node: usize) -> Option<Instant> {
         let child = self.running.lock().get_mut(node).and_then(Option::take);
         child.map(ChildProcess::kill)
     }
@@ -218,7 +214,7 @@ impl Fleet {
     ///
     /// # Errors
     /// The system does not support it, or the node does not run.
-    pub(crate) fn freeze(&self, node: usize, frozen: bool) -> Result<(), DemoError> {
+    pub fn freeze(&self, node: usize, frozen: bool) -> Result<(), DemoError> {
         let running = self.running.lock();
         let child = running.get(node).and_then(Option::as_ref);
         let done =
@@ -227,35 +223,35 @@ impl Fleet {
     }
 
     /// The process id of a running node.
-    pub(crate) fn id(&self, node: usize) -> Option<u32> {
+    pub fn id(&self, node: usize) -> Option<u32> {
         self.running.lock().get(node).and_then(Option::as_ref).map(ChildProcess::id)
     }
 
     /// The directory with the nodes' logs and data.
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Kills all nodes and deletes their files.
-    pub(crate) fn destroy(self) {
+    pub fn destroy(self) {
         self.running.lock().clear();
         // A failed removal does no harm, because the system cleans its directory for temporary files.
         drop(fs::remove_dir_all(&self.dir));
     }
 
     /// The addresses of the nodes.
-    pub(crate) fn nodes(&self) -> &[NodeAddresses] {
+    pub fn nodes(&self) -> &[NodeAddresses] {
         &self.nodes
     }
 
     /// The HTTP addresses of all other nodes.
-    pub(crate) fn http_except(&self, excluded: usize) -> Vec<String> {
+    pub fn http_except(&self, excluded: usize) -> Vec<String> {
         let others = self.nodes.iter().enumerate().filter(|(node, _)| *node != excluded);
         others.map(|(_, node)| node.http.clone()).collect()
     }
 
     /// Returns whether this node was started and not killed since.
-    pub(crate) fn is_running(&self, node: usize) -> bool {
+    pub fn is_running(&self, node: usize) -> bool {
         self.running.lock().get(node).is_some_and(Option::is_some)
     }
 
@@ -264,7 +260,7 @@ impl Fleet {
     ///
     /// # Errors
     /// A node exits, or the wait times out.
-    pub(crate) fn wait_until_ready(&self) -> Result<(), DemoError> {
+    pub fn wait_until_ready(&self) -> Result<(), DemoError> {
         let client = HttpClient::new();
         self.wait_until("all nodes serve with the same snapshot", || self.check_ready(&client))
     }
@@ -305,7 +301,7 @@ impl Fleet {
     ///
     /// # Errors
     /// A node exits, or the wait times out. The error contains the last reason from `check`.
-    pub(crate) fn wait_until<T>(
+    pub fn wait_until<T>(
         &self,
         what: &'static str,
         mut check: impl FnMut() -> Result<T, ClusterError>,
@@ -328,7 +324,7 @@ impl Fleet {
     ///
     /// # Errors
     /// A node exits.
-    pub(crate) fn wait(&self, time: Duration) -> Result<(), DemoError> {
+    pub fn wait(&self, time: Duration) -> Result<(), DemoError> {
         let until = Instant::now() + time;
         while let Some(left) = until.checked_duration_since(Instant::now()) {
             std::thread::sleep(left.min(POLL_EVERY * 4));

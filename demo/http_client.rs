@@ -24,13 +24,13 @@ const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
 
 /// A client with its own connections.
 #[derive(Debug)]
-pub(crate) struct HttpClient {
+pub struct HttpClient {
     agent: Agent,
 }
 
 /// Result of a request for a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RequestOutcome {
+pub enum RequestOutcome {
     /// The request succeeded.
     Done,
     /// Nothing was changed, because the partition is moving between nodes. The client should retry.
@@ -41,14 +41,20 @@ pub(crate) enum RequestOutcome {
     Failed(String),
 }
 
+impl Default for HttpClient {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl HttpClient {
     /// Creates a client without connections.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self::with_timeout(RESPONSE_WITHIN)
     }
 
     /// Creates a client with this timeout for each step of a request.
-    pub(crate) fn with_timeout(timeout: Duration) -> Self {
+    pub fn with_timeout(timeout: Duration) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             // The client contacts local nodes directly, regardless of any proxy for the web.
@@ -69,7 +75,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// The request fails, or the response is an error or not the expected JSON.
-    pub(crate) fn get_json<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, ClusterError> {
+    pub fn get_json<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, ClusterError> {
         let url = format!("http://{node}{path}");
         let failed = |reason| ClusterError::Request { url: url.clone(), why: reason };
         let mut response = self.agent.get(&url).call().map_err(failed)?;
@@ -87,7 +93,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// The request fails, or the response is an error.
-    pub(crate) fn post(&self, node: &str, path: &str) -> Result<(), ClusterError> {
+    pub fn post(&self, node: &str, path: &str) -> Result<(), ClusterError> {
         self.order("POST", node, path, "")
     }
 
@@ -95,7 +101,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// As [`Self::post`].
-    pub(crate) fn order(&self, method: &str, node: &str, path: &str, body: &str) -> Result<(), ClusterError> {
+    pub fn order(&self, method: &str, node: &str, path: &str, body: &str) -> Result<(), ClusterError> {
         self.ask(method, node, path, body).map(drop)
     }
 
@@ -103,13 +109,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// As [`Self::post`].
-    pub(crate) fn ask(
-        &self,
-        method: &str,
-        node: &str,
-        path: &str,
-        body: &str,
-    ) -> Result<String, ClusterError> {
+    pub fn ask(&self, method: &str, node: &str, path: &str, body: &str) -> Result<String, ClusterError> {
         let url = format!("http://{node}{path}");
         let failed = |reason| ClusterError::Request { url: url.clone(), why: reason };
         let request = Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
@@ -125,7 +125,7 @@ impl HttpClient {
 
     /// Transfers money in the demonstration's bank. A rejection for insufficient funds is a correct response, so it
     /// counts as success.
-    pub(crate) fn transfer(&self, node: &str, from: &str, to: &str, amount: u64) -> RequestOutcome {
+    pub fn transfer(&self, node: &str, from: &str, to: &str, amount: u64) -> RequestOutcome {
         let request = self.agent.post(format!("http://{node}/entities/account/{from}/transfer"));
         match request.send(format!(r#"{{"to": "{to}", "amount": {amount}}}"#)) {
             Ok(response) => read_outcome(response, |error| error.message.contains(TOO_LITTLE)),
@@ -134,7 +134,7 @@ impl HttpClient {
     }
 
     /// Reads a key. A missing key counts as success.
-    pub(crate) fn get(&self, node: &str, key: &str) -> RequestOutcome {
+    pub fn get(&self, node: &str, key: &str) -> RequestOutcome {
         match self.agent.get(format!("http://{node}/kv/{key}")).call() {
             Ok(response) if response.status() == 404 => {
                 read_outcome(response, |error| error.code == "not_found")
@@ -145,12 +145,12 @@ impl HttpClient {
     }
 
     /// Writes a key.
-    pub(crate) fn put(&self, node: &str, key: &str, value: &str) -> RequestOutcome {
+    pub fn put(&self, node: &str, key: &str, value: &str) -> RequestOutcome {
         self.put_with_epoch(node, key, value).0
     }
 
     /// Writes a key. Returns the result, and the partition's epoch in which the key was written.
-    pub(crate) fn put_with_epoch(&self, node: &str, key: &str, value: &str) -> (RequestOutcome, Option<u64>) {
+    pub fn put_with_epoch(&self, node: &str, key: &str, value: &str) -> (RequestOutcome, Option<u64>) {
         match self.agent.put(format!("http://{node}/kv/{key}")).send(value) {
             Ok(response) => {
                 let epoch = response.headers().get(EPOCH).and_then(|epoch| epoch.to_str().ok());

@@ -13,7 +13,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
 /// Clients with open connections and assigned keys, waiting for the start signal.
 #[derive(Debug)]
-pub(crate) struct Probes {
+pub struct Probes {
     start_signals: Vec<Sender<Instant>>,
     outages: Receiver<Option<Duration>>,
     threads: Vec<JoinHandle<()>>,
@@ -25,7 +25,7 @@ impl Probes {
     ///
     /// # Errors
     /// The system cannot start another thread.
-    pub(crate) fn prepare(nodes: &[String], keys: &[String]) -> std::io::Result<Self> {
+    pub fn prepare(nodes: &[String], keys: &[String]) -> std::io::Result<Self> {
         let count = keys.len().min(PROBES_MAX);
         let (results, outages) = mpsc::channel();
         let (ready, all_ready) = mpsc::channel();
@@ -64,7 +64,7 @@ impl Probes {
 
     /// Starts the requests after the keys' node died or froze at `since`. Each key is requested until there is a reply.
     /// Returns the outages in ascending order, or `None` if a key was never served again.
-    pub(crate) fn run(self, since: Instant) -> Option<Vec<Duration>> {
+    pub fn run(self, since: Instant) -> Option<Vec<Duration>> {
         for signal in &self.start_signals {
             // A client that panicked sends no results, which is detected below.
             let _: Result<(), _> = signal.send(since);

@@ -13,9 +13,11 @@ use super::http_client::HttpClient;
 
 /// The cluster as seen by one node, at a single version.
 #[derive(Clone, Debug)]
-pub(crate) struct ObservedCluster {
-    pub(crate) cluster: Cluster,
-    pub(crate) partitions: Vec<Partition>,
+pub struct ObservedCluster {
+    /// The members and the version.
+    pub cluster: Cluster,
+    /// The partitions at that version.
+    pub partitions: Vec<Partition>,
 }
 
 impl ObservedCluster {
@@ -23,7 +25,7 @@ impl ObservedCluster {
     ///
     /// # Errors
     /// The node did not respond, or its snapshot changed between the requests.
-    pub(crate) fn query(client: &HttpClient, node: &str) -> Result<Self, ClusterError> {
+    pub fn query(client: &HttpClient, node: &str) -> Result<Self, ClusterError> {
         let before: Cluster = client.get_json(node, "/cluster")?;
         let Partitions { partitions, .. } = client.get_json(node, "/partitions")?;
         let cluster: Cluster = client.get_json(node, "/cluster")?;
@@ -37,7 +39,7 @@ impl ObservedCluster {
     }
 
     /// Number of partitions whose primary is this node, and number of other replicas on it.
-    pub(crate) fn replicas_on(&self, node: &str) -> (usize, usize) {
+    pub fn replicas_on(&self, node: &str) -> (usize, usize) {
         let led = self.partitions.iter().filter(|p| p.primary_node.as_deref() == Some(node)).count();
         let held = self.partitions.iter().filter(|p| p.replica_nodes.iter().any(|r| r == node)).count();
         (led, held)

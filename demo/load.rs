@@ -32,7 +32,7 @@ const AMOUNT_MAX: u64 = 100;
 
 /// The requests that the clients send.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Workload {
+pub enum Workload {
     /// Writes and reads of keys.
     Keys,
     /// Transfers between the accounts of the [bank].
@@ -41,7 +41,7 @@ pub(crate) enum Workload {
 
 /// Running clients. Dropping it stops them.
 #[derive(Debug)]
-pub(crate) struct LoadGenerator {
+pub struct LoadGenerator {
     traffic: Arc<Traffic>,
     clients: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -62,19 +62,19 @@ struct Traffic {
 
 /// Statistics of the requests so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RequestCounts {
+pub struct RequestCounts {
     /// Number of requests. Retries are not counted.
-    pub(crate) sent: u64,
+    pub sent: u64,
     /// Number of successful requests.
-    pub(crate) ok: u64,
+    pub ok: u64,
     /// Number of failed requests.
-    pub(crate) failed: u64,
+    pub failed: u64,
     /// Number of retries after `NotReady` or `Stale`.
-    pub(crate) repeated: u64,
+    pub repeated: u64,
     /// Number of retries at another node because the first one was down.
-    pub(crate) redirected: u64,
+    pub redirected: u64,
     /// The most recent failure.
-    pub(crate) last_failure: Option<String>,
+    pub last_failure: Option<String>,
 }
 
 impl LoadGenerator {
@@ -82,10 +82,7 @@ impl LoadGenerator {
     ///
     /// # Errors
     /// The system cannot start another thread.
-    pub(crate) fn start(
-        workload: Workload,
-        nodes: impl IntoIterator<Item = String>,
-    ) -> std::io::Result<Self> {
+    pub fn start(workload: Workload, nodes: impl IntoIterator<Item = String>) -> std::io::Result<Self> {
         let traffic = Arc::new(Traffic {
             workload,
             nodes: nodes.into_iter().map(|node| (node, AtomicBool::new(true))).collect(),
@@ -106,12 +103,12 @@ impl LoadGenerator {
     }
 
     /// Marks a node as up, so that clients use it again.
-    pub(crate) fn mark_up(&self, node: usize) {
+    pub fn mark_up(&self, node: usize) {
         self.traffic.nodes[node].1.store(true, Ordering::Relaxed);
     }
 
     /// Returns the statistics so far. Requests in flight count only as sent.
-    pub(crate) fn counts(&self) -> RequestCounts {
+    pub fn counts(&self) -> RequestCounts {
         let Traffic { sent, ok, failed, repeated, redirected, last_failure, .. } = &*self.traffic;
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let last_failure = last_failure.lock().clone();
@@ -124,13 +121,13 @@ impl LoadGenerator {
     }
 
     /// Stops the clients, waits for the requests in flight, and returns the final statistics.
-    pub(crate) fn stop(&self) -> RequestCounts {
+    pub fn stop(&self) -> RequestCounts {
         self.stop_clients();
         self.counts()
     }
 
     /// Stops the clients. Their requests in flight are left to finish.
-    pub(crate) fn stop_without_waiting(self) {
+    pub fn stop_without_waiting(self) {
         self.clients.lock().clear();
     }
 

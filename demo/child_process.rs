@@ -23,7 +23,7 @@ pub static TRANSPORT: OnceLock<Transport> = OnceLock::new();
 
 /// A process that terminates when this value is dropped or when this process exits.
 #[derive(Debug)]
-pub(crate) struct ChildProcess {
+pub struct ChildProcess {
     process: std::process::Child,
 }
 
@@ -32,7 +32,7 @@ impl ChildProcess {
     ///
     /// # Errors
     /// The program cannot be started.
-    pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
+    pub fn spawn(command: &mut Command) -> io::Result<Self> {
         command.stdin(Stdio::piped());
         // The child has its own process group, so Ctrl-C on the terminal reaches only the parent. The parent decides what to
         // do.
@@ -41,18 +41,18 @@ impl ChildProcess {
     }
 
     /// Returns the exit status if the process has exited.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok().flatten()
     }
 
     /// Returns the child's standard input, for children that read commands. It must stay open: the child exits when it
     /// is closed.
-    pub(crate) fn input(&mut self) -> Option<&mut ChildStdin> {
+    pub fn input(&mut self) -> Option<&mut ChildStdin> {
         self.process.stdin.as_mut()
     }
 
     /// Returns the process id.
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.process.id()
     }
 
@@ -60,21 +60,21 @@ impl ChildProcess {
     ///
     /// # Errors
     /// The process has exited, or the operating system does not support it.
-    pub(crate) fn freeze(&self, frozen: bool) -> io::Result<()> {
+    pub fn freeze(&self, frozen: bool) -> io::Result<()> {
         let signal = if frozen { Signal::STOP } else { Signal::CONT };
         Ok(kill_process(Pid::from_child(&self.process), signal)?)
     }
 
     /// Kills the process as `kill -9` does and waits until it has exited. Returns the time at which the signal was
     /// sent.
-    pub(crate) fn kill(mut self) -> Instant {
+    pub fn kill(mut self) -> Instant {
         let at = Instant::now();
         self.end();
         at
     }
 
     /// Kills the process and waits until it has exited. Does nothing if it has exited already.
-    pub(crate) fn end(&mut self) {
+    pub fn end(&mut self) {
         // Both calls fail only if the process has exited and its status was read already.
         drop(self.process.kill());
         drop(self.process.wait());

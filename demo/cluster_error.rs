@@ -4,7 +4,7 @@ use tumen_core::ids::NameError;
 
 /// Reason why the cluster did not give the expected answer. A later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ClusterError {
+pub enum ClusterError {
     /// No complete response arrived.
     #[error("{url}: {why}")]
     Request { url: String, why: ureq::Error },

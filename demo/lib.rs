@@ -7,18 +7,21 @@
 //!
 //! These steps use only the command line and the HTTP interface, as an external user would. Afterwards the cluster keeps
 //! running, with a dashboard whose buttons cause further faults.
+//!
+//! This library is not an API. The command and the benchmarks share it.
 
 mod actors;
 mod auditor;
 mod bank;
-pub(crate) mod change;
-pub(crate) mod cluster_error;
+pub mod change;
+pub mod child_process;
+pub mod cluster_error;
 mod dashboard;
-pub(crate) mod fleet;
-pub(crate) mod http_client;
-pub(crate) mod load;
+pub mod fleet;
+pub mod http_client;
+pub mod load;
 mod playground;
-pub(crate) mod probes;
+pub mod probes;
 mod screen;
 mod summary;
 
@@ -77,7 +80,7 @@ pub struct Options {
 
 /// Reason why the demonstration stopped early.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DemoError {
+pub enum DemoError {
     /// The directory for the nodes' logs cannot be created.
     #[error("cannot store the nodes' logs in {}: {why}", path.display())]
     Logs { path: PathBuf, why: io::Error },
@@ -389,7 +392,7 @@ fn choose_victim(fleet: &Fleet, observed: &ObservedCluster) -> Option<usize> {
 }
 
 /// One key for each partition whose primary is this node.
-pub(crate) fn keys_of(observed: &ObservedCluster, node: &str) -> Vec<String> {
+pub fn keys_of(observed: &ObservedCluster, node: &str) -> Vec<String> {
     let count = u32::try_from(observed.partitions.len()).unwrap_or(u32::MAX);
     let mut wanted: Vec<bool> =
         observed.partitions.iter().map(|partition| partition.primary_node.as_deref() == Some(node)).collect();
@@ -422,6 +425,6 @@ fn print_line(what: &str) -> Result<(), DemoError> {
 }
 
 /// Milliseconds with one decimal place, which matches the accuracy of the measurements.
-pub(crate) fn millis(time: Duration) -> f64 {
+pub fn millis(time: Duration) -> f64 {
     (time.as_secs_f64() * 10_000.0).round() / 10.0
 }
