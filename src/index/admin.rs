@@ -101,7 +101,7 @@ impl Admin<'_> {
     }
 
     async fn index_status(&self, kind: &str, index: IndexInfo) -> IndexStatus {
-        let client = &self.node.inquiries().indexes;
+        let client = self.node.index_client();
         let partitions = client.partition_count().unwrap_or(0);
         let find = Find { index: index.fingerprint, range: RowRange::default(), wanted: Wanted::Status };
         let findings =
@@ -120,7 +120,7 @@ impl Admin<'_> {
 
     async fn verify_index(&self, kind: &str, index: IndexInfo) -> Result<IndexCheck> {
         let partitions: Vec<_> =
-            (0..self.node.inquiries().indexes.partition_count()?).map(PartitionId::user).collect();
+            (0..self.node.index_client().partition_count()?).map(PartitionId::user).collect();
         let mut check = IndexCheck { kind: kind.into(), name: index.name.into(), ..IndexCheck::default() };
         for chunk in partitions.chunks(CHECKED_TOGETHER) {
             let checks: Vec<_> =
@@ -144,7 +144,7 @@ impl Admin<'_> {
     async fn verify_index_in(&self, partition: PartitionId, index: u64) -> Result<Option<Checked>> {
         let mut total = Checked { next: Some(CheckCursor::START), ..Checked::default() };
         while let Some(after) = total.next.take() {
-            let checked = self.node.inquiries().indexes.check(partition, &Check { index, after }).await?;
+            let checked = self.node.index_client().check(partition, &Check { index, after }).await?;
             let Some(checked) = checked else { return Ok(None) };
             total = Checked { entities: total.entities + checked.entities, ..checked };
         }

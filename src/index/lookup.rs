@@ -255,7 +255,7 @@ impl Request {
         range.start.truncate(BOUND_LEN_MAX);
         range.end.truncate(BOUND_LEN_MAX);
 
-        let client = &self.node.inquiries().indexes;
+        let client = self.node.index_client();
         let findings = client.find(&Find { index, range, wanted }, client.call_deadline()).await?;
         match findings.rejection() {
             Some(reason) => Err(self.not_ready(&reason)),

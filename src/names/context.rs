@@ -216,7 +216,7 @@ impl<C> ChildContext<C> {
     /// # }
     /// ```
     pub fn report_load(&mut self, load: f64) {
-        let surveys = &self.node.get().inquiries().load_surveys;
+        let surveys = self.node.get().load_surveys();
         let new = || Box::new(surveys.reporter(self.info.name.clone(), self.info.number));
         self.reported_load.get_or_insert_with(new).set(load);
     }

@@ -48,7 +48,7 @@ use super::health::round_trips::RoundTrips;
 use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
 use super::membership::http_discovery::HttpDiscovery;
-use super::membership::peer_query_handler::PeerQueryHandler;
+use super::membership::peer_query_handler;
 use super::messages::client::MessageClient;
 use super::placement::draining::NodeOrders;
 use super::placement::load_balancer::follow_load;
@@ -141,20 +141,6 @@ impl Node {
         ));
         let has_kinds = !replicated_kinds.is_empty();
         let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
-        let inquiries = Arc::new(PeerQueryHandler {
-            loads: Loads::new(cluster.clone(), entities.entity_kinds().clone()),
-            views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
-            margins: Margins::new(cluster.clone()),
-            indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
-            load_surveys: LoadSurveys::new(cluster.clone()),
-            purges: Purges::new(cluster.clone(), partitions.clone()),
-            declarations: Declarations::new(cluster.clone(), config.release.clone(), declared),
-            removed_workers: RemovedWorkers::new(cluster.clone()),
-            set_aside: SetAsideData::new(cluster.clone()),
-            tops: Tops::new(cluster.clone()),
-            trees: Trees::new(cluster.clone(), Arc::clone(&names)),
-            restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
-        });
 
         let lines = WaitChannels::new(partitions.clone());
         let inner = Inner {
@@ -173,12 +159,23 @@ impl Node {
             consistent_snapshots: ConsistentSnapshots::new(partitions.clone(), has_kinds),
             restored_messages: RestoredMessages::new(partitions.clone(), entities.clone()),
             restores: Restores::new(partitions.clone()),
+            loads: Loads::new(cluster.clone(), entities.entity_kinds().clone()),
+            views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
+            margins: Margins::new(cluster.clone()),
+            index_client: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
+            load_surveys: LoadSurveys::new(cluster.clone()),
+            purges: Purges::new(cluster.clone(), partitions.clone()),
+            declarations: Declarations::new(cluster.clone(), config.release.clone(), declared),
+            removed_workers: RemovedWorkers::new(cluster.clone()),
+            set_aside: SetAsideData::new(cluster.clone()),
+            tops: Tops::new(cluster.clone()),
+            trees: Trees::new(cluster.clone(), Arc::clone(&names)),
+            restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
             config,
             runtime,
             cluster,
             cluster_settings,
             readiness,
-            inquiries,
             backups,
             worker_client: workers,
             name_client: names,
@@ -214,7 +211,7 @@ impl Node {
 /// Starts the tasks that run outside the runtime until the node stops.
 fn start_tasks(node: &Node, listeners: Callbacks, has_http_port: bool) {
     let stopping = node.handing_over().clone();
-    node.inner.inquiries.serve(node.runtime());
+    peer_query_handler::serve(node);
     node.event_log().record_events(node.cluster().clone(), node.config_client(), stopping.clone());
     delivery::start(node.event_log(), node.names(), listeners, &stopping);
 
@@ -229,8 +226,8 @@ fn start_tasks(node: &Node, listeners: Callbacks, has_http_port: bool) {
     task::spawn(stopping.clone().run_until_cancelled_owned(settings));
     task::spawn(stopping.clone().run_until_cancelled_owned(limit_settings::follow(node.runtime().clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().trees.clone().follow_failures()));
-    task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().margins.clone().follow()));
+    task::spawn(stopping.clone().run_until_cancelled_owned(node.trees().clone().follow_failures()));
+    task::spawn(stopping.clone().run_until_cancelled_owned(node.margins().clone().follow()));
     task::spawn(stopping.clone().run_until_cancelled_owned(delete_expired(node.clone())));
     if node.config().rebalance_by_load {
         task::spawn(stopping.clone().run_until_cancelled_owned(follow_load(node.clone())));

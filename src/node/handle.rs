@@ -22,21 +22,32 @@ use super::backup::consistent_snapshots::ConsistentSnapshots;
 use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
+use super::children::declarations::Declarations;
 use super::children::name_client::NameClient;
 use super::children::shards::ShardClient;
+use super::children::supervision::restart::Restarts;
+use super::children::supervision::tree::Trees;
 use super::configuration::cluster_settings::ClusterSettings;
 use super::configuration::cluster_wide::ConfigClient;
 use super::deploys::readiness::Readiness;
+use super::deploys::removed_workers::RemovedWorkers;
 use super::deploys::stop_report::{self, Dropped};
 use super::entities::entity_events::EventRequests;
 use super::entities::entity_records::EntityClient;
+use super::entities::index_client::IndexClient;
+use super::entities::purge::Purges;
 use super::entities::waiting_queries::WaitingQueries;
 use super::health::events::EventLog;
+use super::health::load::Loads;
+use super::health::margin::Margins;
+use super::health::node_views::Views;
 use super::health::round_trips::RoundTrips;
+use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
-use super::membership::peer_query_handler::PeerQueryHandler;
 use super::messages::client::MessageClient;
 use super::placement::draining::NodeOrders;
+use super::placement::load_survey::LoadSurveys;
+use super::recovery::set_aside::SetAsideData;
 use super::resources::Resources;
 use super::security::secrets::Secrets;
 use super::server::Server;
@@ -89,7 +100,18 @@ pub(super) struct Inner {
     pub(super) config_client: ConfigClient,
     pub(super) orders: NodeOrders,
     pub(super) readiness: Arc<Readiness>,
-    pub(super) inquiries: Arc<PeerQueryHandler>,
+    pub(super) loads: Loads,
+    pub(super) views: Views,
+    pub(super) margins: Margins,
+    pub(super) tops: Tops,
+    pub(super) declarations: Declarations,
+    pub(super) trees: Trees,
+    pub(super) restarts: Restarts,
+    pub(super) load_surveys: LoadSurveys,
+    pub(super) set_aside: SetAsideData,
+    pub(super) purges: Purges,
+    pub(super) removed_workers: RemovedWorkers,
+    pub(super) index_client: IndexClient,
     pub(super) round_trips: Arc<RoundTrips>,
     pub(super) worker_client: WorkerClient,
     pub(super) name_client: Arc<NameClient>,
@@ -171,9 +193,52 @@ impl Node {
         &self.inner.shard_client
     }
 
-    #[inline]
-    pub(crate) fn inquiries(&self) -> &PeerQueryHandler {
-        &self.inner.inquiries
+    pub(crate) fn loads(&self) -> &Loads {
+        &self.inner.loads
+    }
+
+    pub(crate) fn views(&self) -> &Views {
+        &self.inner.views
+    }
+
+    pub(crate) fn margins(&self) -> &Margins {
+        &self.inner.margins
+    }
+
+    pub(crate) fn tops(&self) -> &Tops {
+        &self.inner.tops
+    }
+
+    pub(crate) fn declarations(&self) -> &Declarations {
+        &self.inner.declarations
+    }
+
+    pub(crate) fn trees(&self) -> &Trees {
+        &self.inner.trees
+    }
+
+    pub(crate) fn restarts(&self) -> &Restarts {
+        &self.inner.restarts
+    }
+
+    pub(crate) fn load_surveys(&self) -> &LoadSurveys {
+        &self.inner.load_surveys
+    }
+
+    pub(crate) fn set_aside(&self) -> &SetAsideData {
+        &self.inner.set_aside
+    }
+
+    pub(crate) fn purges(&self) -> &Purges {
+        &self.inner.purges
+    }
+
+    pub(crate) fn removed_workers(&self) -> &RemovedWorkers {
+        &self.inner.removed_workers
+    }
+
+    pub(crate) fn index_client(&self) -> &IndexClient {
+        &self.inner.index_client
     }
 
     #[inline]
@@ -405,7 +470,7 @@ impl Node {
     /// for ten seconds for a permanent reason, such as a different cookie.
     pub async fn ready(&self) -> Result<()> {
         self.serving().await?;
-        self.inquiries().declarations.wait_for_names().await;
+        self.declarations().wait_for_names().await;
         Ok(())
     }
 

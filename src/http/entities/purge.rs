@@ -14,9 +14,9 @@ pub(crate) async fn begin(
     uri: Uri,
 ) -> Result<Json<ClusterPurge>, ErrorResponse> {
     let has_all_keys = query::flag(&uri, "all_replies")?;
-    Ok(Json(app.node.inquiries().purges.begin(has_all_keys).await?))
+    Ok(Json(app.node.purges().begin(has_all_keys).await?))
 }
 
 pub(crate) async fn status(State(app): State<AppState>) -> Result<Json<ClusterPurge>, ErrorResponse> {
-    Ok(Json(app.node.inquiries().purges.status().await?))
+    Ok(Json(app.node.purges().status().await?))
 }

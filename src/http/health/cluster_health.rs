@@ -31,7 +31,7 @@ pub(crate) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
 }
 
 pub(crate) async fn views(State(app): State<AppState>) -> Json<shapes::NodeViews> {
-    Json(shapes::NodeViews { views: app.node.inquiries().views.all().await })
+    Json(shapes::NodeViews { views: app.node.views().all().await })
 }
 
 pub(crate) async fn nodes(State(app): State<AppState>) -> Json<shapes::NodesHealth> {

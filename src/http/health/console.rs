@@ -170,7 +170,7 @@ impl Viewer {
         // The task releases the lock even if this page's stream is no longer polled.
         let round = task::spawn(async move {
             let begun = Instant::now();
-            let loads = json!(node.inquiries().loads.all().await).to_string().into();
+            let loads = json!(node.loads().all().await).to_string().into();
             Arc::clone(&cache.insert((begun, loads)).1)
         });
         round.await.unwrap_or_else(|_| "{}".into())

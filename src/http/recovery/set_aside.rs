@@ -16,7 +16,7 @@ use crate::http::workers::calls::segment;
 use crate::reports::set_aside::SetAsideRemoval;
 
 pub(crate) async fn list(State(app): State<AppState>) -> Json<SetAsideList> {
-    Json(app.node.inquiries().set_aside.list().await)
+    Json(app.node.set_aside().list().await)
 }
 
 pub(crate) async fn mark_restored(
@@ -27,7 +27,7 @@ pub(crate) async fn mark_restored(
     let name = segment(&uri, 3)?;
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let mark = RestoreMark::new(&snapshot, query::flag(&uri, "older_rows")?);
-    app.node.inquiries().set_aside.mark(&node, name.clone(), mark).await.map_err(|err| {
+    app.node.set_aside().mark(&node, name.clone(), mark).await.map_err(|err| {
         let message = format!("{node} may not have marked {name:?} as restored: {err}");
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_marked", message).after_partial_change()
     })?;
@@ -43,7 +43,7 @@ pub(crate) async fn remove(
     if !app.node.live_nodes().contains(&node) {
         return Err(ErrorResponse::not_found(format!("no live node is named {node}")));
     }
-    let reason = match app.node.inquiries().set_aside.remove(&node, &name).await {
+    let reason = match app.node.set_aside().remove(&node, &name).await {
         Some(SetAsideRemoval::Removed) => return Ok(StatusCode::NO_CONTENT),
         Some(SetAsideRemoval::Unknown) => {
             return Err(ErrorResponse::not_found(format!(

@@ -27,7 +27,7 @@ impl Admin<'_> {
     /// The node hasn't joined a cluster yet.
     pub async fn load_balance(self) -> Result<LoadBalance> {
         let snapshot = self.node.cluster().require_snapshot()?;
-        let reports = self.node.inquiries().load_surveys.take(&snapshot).await;
+        let reports = self.node.load_surveys().take(&snapshot).await;
         let mut balancer = Balancer::default();
         balancer.handle_survey(reports, &|node| hosts(&snapshot).any(|host| host.id() == node));
         let proposal = propose(self.node, &balancer, &snapshot).await;

@@ -177,7 +177,7 @@ impl Admin<'_> {
 
     async fn delete_job(&self, name: &Name) -> Result<()> {
         self.changeable_job(name).await?;
-        let declarations = &self.node.inquiries().declarations;
+        let declarations = self.node.declarations();
         let deadline = Instant::now() + self.node.config().start_deadline;
         let mut changed = "nothing changed";
         loop {
@@ -211,7 +211,7 @@ impl Admin<'_> {
             .explained(node.runtime())?;
 
         // The directory may not have created the record yet, if this node has only just become ready.
-        let declared = node.inquiries().declarations.own().work.get(name).and_then(|work| work.job.clone());
+        let declared = node.declarations().own().work.get(name).and_then(|work| work.job.clone());
         if let Some(job) = declared.filter(|_| node.names().table().job(name).is_none()) {
             self.order_job(name, JobOrder::Declare(job.form, job.times)).await?;
         }

@@ -22,7 +22,7 @@ impl Admin<'_> {
     /// # Errors
     /// This node can't reach a leader.
     pub async fn margin(self) -> Result<Margin> {
-        self.node.inquiries().margins.margin().await
+        self.node.margins().margin().await
     }
 
     /// Returns what would become unavailable or be lost if these nodes all stopped now, without a handover. This method
@@ -44,7 +44,7 @@ impl Admin<'_> {
         if let Some(stranger) = nodes.iter().find(|node| snapshot.member(node.as_str()).is_none()) {
             return Err(AskError::NoSuchNode(stranger.clone()).into());
         }
-        self.node.inquiries().margins.without(nodes.to_vec()).await
+        self.node.margins().without(nodes.to_vec()).await
     }
 
     /// Like [`Admin::ok_to_stop`], for all nodes in a zone. Nodes without a zone are included, because they may be in
@@ -64,6 +64,6 @@ impl Admin<'_> {
         }
 
         let nodes = possible.iter().map(|member| member.name().clone()).collect();
-        self.node.inquiries().margins.without(nodes).await
+        self.node.margins().without(nodes).await
     }
 }

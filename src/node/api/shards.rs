@@ -112,7 +112,7 @@ impl Admin<'_> {
     pub async fn remove_shard_set(&self, set: impl AsRef<str>) -> Result<()> {
         let set = Name::new(set.as_ref())?;
         self.changeable(&set).await?;
-        if !self.node.inquiries().declarations.collect().await.none_declares(&set, true) {
+        if !self.node.declarations().collect().await.none_declares(&set, true) {
             return Err(Error::runtime_rejection(format!(
                 "a member declares the set {set}, or does not answer; nothing changed; deploy without it first"
             )));

@@ -82,9 +82,7 @@ impl Node {
 
         self.partition_client().check_not_restoring()?;
         match self.names().pause(name, self.config().call_deadline).await {
-            Err(NameFailure::Refused(Refused::NotFound(_)))
-                if self.inquiries().declarations.known().has_old_member =>
-            {
+            Err(NameFailure::Refused(Refused::NotFound(_))) if self.declarations().known().has_old_member => {
                 Err(Error::runtime_rejection(format!(
                     "the singleton {name} can't be paused while a node runs tumen 0.1.14; nothing changed; finish the upgrade"
                 )))
@@ -96,7 +94,7 @@ impl Node {
     /// Returns false only if it is certain that no member declares the child with this name.
     async fn is_declared_singleton(&self, name: &Name) -> bool {
         let table = self.names().table();
-        let declarations = &self.inquiries().declarations;
+        let declarations = self.declarations();
         let may_be_declared = match table.claim(name) {
             Some(_) => table.declaration(name).is_some_and(|record| record.renamed_to.is_none()),
             None => declarations.is_known_singleton(name) || Paused::read(table, name).is_some(),

@@ -26,7 +26,7 @@ impl Admin<'_> {
         let node = self.node;
         let mut names = self.members_including(query.node.as_deref())?;
         names.retain(|name| query.node.as_ref().is_none_or(|wanted| name.as_str() == wanted));
-        let trees: Vec<_> = names.iter().map(|name| node.inquiries().trees.ask(name, &query)).collect();
+        let trees: Vec<_> = names.iter().map(|name| node.trees().ask(name, &query)).collect();
         let trees = task::join_all(trees).await;
         let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
             Ok(root) => NodeTree { node, root: Some(root), error: None },
@@ -52,7 +52,7 @@ impl Admin<'_> {
     /// [`Error::NotFound`]: the node in the query is not a member.
     pub async fn top(self, query: TopQuery) -> Result<ClusterTop> {
         let members = self.members_including(query.node.as_deref())?;
-        Ok(self.node.inquiries().tops.collect(members, &query).await)
+        Ok(self.node.tops().collect(members, &query).await)
     }
 
     /// Returns the unhealthy actors of the whole cluster, without waiting. Each node reports up to 128 actors, and
@@ -72,7 +72,7 @@ impl Admin<'_> {
     /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node
     /// that may have the actor did not respond.
     pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
-        let result = self.node.inquiries().restarts.order(&actor).await;
+        let result = self.node.restarts().order(&actor).await;
         audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
         result
     }

@@ -143,7 +143,7 @@ impl Declarations {
         }
         if !self.others.lock().contains_key(boot) {
             let statement: Statement =
-                self.cluster.ask_json(&boot.node, PeerQuery::Singletons, &[], RESPONSE_WITHIN).await?;
+                self.cluster.ask_json(&boot.node, PeerQuery::SINGLETONS, &[], RESPONSE_WITHIN).await?;
             self.others.lock().insert(statement.by.clone(), Arc::new(statement.into_program()));
         }
         self.others.lock().get(boot).cloned()

@@ -59,7 +59,7 @@ pub(crate) fn factory_of(kind: &ChildKind, declares_any: bool, node: &NodeCell) 
 }
 
 fn declaration_of<'a>(node: &'a Node, child: &Name, set: Option<&Name>) -> Option<&'a DeclaredWork> {
-    let own = node.inquiries().declarations.own();
+    let own = node.declarations().own();
     if let Some(work) = own.work.get(set.unwrap_or(child)) {
         return (work.is_set() == set.is_some()).then_some(work);
     }
@@ -78,7 +78,7 @@ async fn wait_for_change(
     let is_renamed = !work.is_set() && work.name != info.name;
     let is_about_to_change = || {
         (is_renamed || trial::is_outdated(node.names().table(), work))
-            && node.inquiries().declarations.expects_change(&work.name)
+            && node.declarations().expects_change(&work.name)
     };
 
     // The change and the order to stop are one entry of the log, so the stage is read last.

@@ -62,7 +62,7 @@ struct Reviews<'a> {
 
 /// Runs for as long as the node.
 pub(crate) async fn follow(node: Node) {
-    let declarations = &node.inquiries().declarations;
+    let declarations = node.declarations();
     let reviews = Reviews {
         node: &node,
         declarations,
@@ -82,7 +82,7 @@ pub(crate) async fn follow(node: Node) {
 
 /// Requests the programs of new members, and paces the reviews.
 async fn collect_programs(node: &Node, is_due: &Notify) {
-    let declarations = &node.inquiries().declarations;
+    let declarations = node.declarations();
     let mut snapshots = node.runtime().snapshots().subscribe();
     let mut early_reviews = EARLY_REVIEWS;
     loop {
@@ -273,7 +273,7 @@ fn names_in(node: &Node, led: &[PartitionId], programs: &Programs) -> BTreeSet<N
 fn set_aliases(node: &Node) {
     let table = node.names().table();
     let aliases = node.names().aliases();
-    let own = node.inquiries().declarations.own();
+    let own = node.declarations().own();
     for work in own.work.values().filter(|work| !work.is_set()) {
         if table.claim(&work.name).is_some() {
             aliases.set(&work.name, None);
@@ -343,7 +343,7 @@ async fn rename(node: &Node, name: &Name, steps: Rename) -> Result<(), NameFailu
         node.names().catch_up(directory_of(other), node.config().call_deadline).await?;
     }
     // A directory that has just responded may know a further name, or saved state below one.
-    let declarations = &node.inquiries().declarations;
+    let declarations = node.declarations();
     if !matches!(declarations.review(name, &declarations.survey(), None), Step::Rename(now) if now == steps) {
         return Ok(());
     }

@@ -28,7 +28,7 @@ pub(crate) async fn delete(node: &Node, name: &str) -> Result<()> {
     for kind in kinds {
         match kind {
             DataKind::Entity(_) => node.entity_client().delete_undeclared(name).await?,
-            DataKind::Worker(_) => node.inquiries().removed_workers.delete(&snapshot, name).await?,
+            DataKind::Worker(_) => node.removed_workers().delete(&snapshot, name).await?,
         }
     }
     Ok(())

@@ -58,7 +58,8 @@ impl RemovedWorkers {
         if node == self.cluster.own_name() {
             return self.answer(name.as_bytes()).await;
         }
-        let response = self.cluster.ask_json(node, PeerQuery::DeleteWorker, name.as_bytes(), RESPONSE_WITHIN);
+        let response =
+            self.cluster.ask_json(node, PeerQuery::DELETE_WORKER, name.as_bytes(), RESPONSE_WITHIN);
         response.await.unwrap_or_default()
     }
 }

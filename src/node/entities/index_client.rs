@@ -31,7 +31,6 @@ use self::agreements::{Agreements, primaries};
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query;
 use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
@@ -139,7 +138,7 @@ impl IndexClient {
         let inquiry = Inquiry { find: find.clone(), partitions, within: within / 2 };
         if node != self.cluster.own_name()
             && let Ok(request) = encode(&inquiry, Encoding::Positional)
-            && let Ok(response) = self.cluster.ask(node, PeerQuery::Find, &request, inquiry.within).await
+            && let Ok(response) = self.cluster.ask(node, PeerQuery::FIND, &request, inquiry.within).await
             && let Some(findings) = unpack(&response)
         {
             return Ok(findings);
@@ -252,10 +251,9 @@ impl IndexClient {
 
 /// A response begins with the keyword of its request.
 fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
-    Some(peer_query::encode(PeerQuery::Find, &encode(value, Encoding::Positional).ok()?))
+    Some(PeerQuery::FIND.encode(&encode(value, Encoding::Positional).ok()?))
 }
 
 fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (PeerQuery::Find, response) = peer_query::decode(bytes) else { return None };
-    decode(response, Encoding::Positional).ok()
+    decode(PeerQuery::FIND.argument_of(bytes)?, Encoding::Positional).ok()
 }

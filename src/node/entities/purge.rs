@@ -58,43 +58,53 @@ impl Purges {
 
     /// Begins a purge on all nodes. See [`Erase::has_all_keys`].
     pub(crate) async fn begin(&self, has_all_keys: bool) -> Result<ClusterPurge> {
-        self.ask_all(PeerQuery::BeginPurge { has_all_keys }).await
+        let query = if has_all_keys { PeerQuery::BEGIN_PURGE_WITH_ALL_KEYS } else { PeerQuery::BEGIN_PURGE };
+        self.ask_all(query, &|| self.begin_here(has_all_keys)).await
     }
 
     /// Returns the last purge of all nodes.
     pub(crate) async fn status(&self) -> Result<ClusterPurge> {
-        self.ask_all(PeerQuery::LastPurge).await
+        self.ask_all(PeerQuery::LAST_PURGE, &|| self.own()).await
     }
 
-    async fn ask_all(&self, request: PeerQuery) -> Result<ClusterPurge> {
+    /// `here` responds for this node.
+    async fn ask_all(&self, query: PeerQuery, here: &(dyn Fn() -> NodePurge + Sync)) -> Result<ClusterPurge> {
         let mut nodes = BTreeSet::from_iter(self.cluster.live_nodes());
         // A node that has been down for long is no member, but may still be a voter.
         nodes.extend(self.cluster.runtime().voters());
         nodes.extend(self.cluster.require_snapshot()?.members.iter().map(|member| member.name().clone()));
-        let asked: Vec<_> = nodes.iter().map(|node| self.ask(node, request)).collect();
+        let asked: Vec<_> = nodes.iter().map(|node| self.ask(node, query, here)).collect();
         let responses = task::join_all(asked).await;
         Ok(ClusterPurge { nodes: nodes.iter().map(ToString::to_string).zip(responses).collect() })
     }
 
-    async fn ask(&self, node: &NodeName, request: PeerQuery) -> NodePurge {
+    async fn ask(
+        &self,
+        node: &NodeName,
+        query: PeerQuery,
+        here: &(dyn Fn() -> NodePurge + Sync),
+    ) -> NodePurge {
         if node == self.cluster.own_name() {
-            return self.answer(request);
+            return here();
         }
-        let response = self.cluster.ask_json(node, request, &[], RESPONSE_WITHIN).await;
+        let response = self.cluster.ask_json(node, query, &[], RESPONSE_WITHIN).await;
         response.unwrap_or_else(|| not_purged("it did not answer, or runs a version before 0.1.7"))
     }
 
-    /// Responds to any of the requests.
-    pub(crate) fn answer(&self, request: PeerQuery) -> NodePurge {
+    /// Begins a purge on this node, and reports that it is running.
+    pub(crate) fn begin_here(&self, has_all_keys: bool) -> NodePurge {
         let mut progress = self.progress.lock();
-        if let PeerQuery::BeginPurge { has_all_keys } = request {
-            progress.is_requested = true;
-            progress.has_all_keys |= has_all_keys;
-            if !std::mem::replace(&mut progress.is_running, true) {
-                task::spawn(self.clone().run());
-            }
+        progress.is_requested = true;
+        progress.has_all_keys |= has_all_keys;
+        if !std::mem::replace(&mut progress.is_running, true) {
+            task::spawn(self.clone().run());
         }
+        NodePurge { running: true, ..NodePurge::default() }
+    }
 
+    /// Returns the last purge of this node.
+    pub(crate) fn own(&self) -> NodePurge {
+        let progress = self.progress.lock();
         if progress.is_running {
             return NodePurge { running: true, ..NodePurge::default() };
         }

@@ -38,7 +38,7 @@ impl Loads {
             if name == *self.cluster.own_name() {
                 return Some((name.to_string(), self.own()));
             }
-            Some((name.to_string(), self.cluster.ask_json(&name, PeerQuery::Load, &[], LOAD_WITHIN).await?))
+            Some((name.to_string(), self.cluster.ask_json(&name, PeerQuery::LOAD, &[], LOAD_WITHIN).await?))
         });
         task::join_all(requests).await.into_iter().flatten().collect()
     }

@@ -89,7 +89,7 @@ impl Margins {
         }
 
         let query = serde_json::to_vec(query).unwrap_or_default();
-        let response = self.cluster.ask(&leader, PeerQuery::Margin, &query, RESPONSE_WITHIN).await;
+        let response = self.cluster.ask(&leader, PeerQuery::MARGIN, &query, RESPONSE_WITHIN).await;
         serde_json::from_slice(&response.map_err(|_| Error::NoLeader)?).map_err(|err| {
             Error::runtime_rejection(format!("the response of {leader} cannot be read: {err}"))
         })

@@ -36,8 +36,7 @@ impl Views {
     pub(crate) async fn all(&self) -> Vec<NodeView> {
         let transport = self.cluster.runtime().transport();
         let requests = transport.sessions().into_iter().map(|session| async move {
-            // A node that is too old for views replies with its load, which does not parse as a view.
-            self.cluster.ask_json::<NodeView>(&session.peer.node, PeerQuery::View, &[], VIEW_WITHIN).await
+            self.cluster.ask_json::<NodeView>(&session.peer.node, PeerQuery::VIEW, &[], VIEW_WITHIN).await
         });
         let others = task::join_all(requests).await;
         std::iter::once(self.own()).chain(others.into_iter().flatten()).collect()

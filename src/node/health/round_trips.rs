@@ -71,7 +71,7 @@ impl RoundTrips {
 
     async fn measure_one(&self, peer: &NodeName) {
         let begun = Instant::now();
-        let clock = match self.cluster.ask(peer, PeerQuery::Ping, &[], ROUND_TRIP_MAX).await {
+        let clock = match self.cluster.ask(peer, PeerQuery::PING, &[], ROUND_TRIP_MAX).await {
             Ok(reply) => reply[..].try_into().ok().map(|bytes| UnixMillis(u64::from_be_bytes(bytes))),
             Err(LaneError::Timeout) => None,
             Err(_) => return,

@@ -141,7 +141,7 @@ impl Tops {
         }
 
         let request = serde_json::json!(query).to_string().into_bytes();
-        let report = self.cluster.ask_json(name, PeerQuery::Top, &request, RESPONSE_WITHIN).await;
+        let report = self.cluster.ask_json(name, PeerQuery::TOP, &request, RESPONSE_WITHIN).await;
         report.ok_or_else(|| {
             format!("it did not answer within {RESPONSE_WITHIN:?}; `tumen actors` shows whether a handler blocks its threads")
         })

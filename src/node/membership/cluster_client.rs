@@ -148,7 +148,7 @@ impl ClusterClient {
         self.runtime.replication().catch_ups(&snapshot).await
     }
 
-    /// Sends a request to the [`PeerQueryHandler`](super::peer_query_handler::PeerQueryHandler) of another node.
+    /// Sends a query to another node. It fails with [`LaneError::NotServed`] if that node has no handler for the query.
     pub(crate) async fn ask(
         &self,
         node: &NodeName,
@@ -156,7 +156,7 @@ impl ClusterClient {
         argument: &[u8],
         within: Duration,
     ) -> Result<Bytes, LaneError> {
-        let request = peer_query::encode(question, argument);
+        let request = question.encode(argument);
         self.runtime
             .transport()
             .call(node, peer_query::SERVICE, within, |body| body.extend_from_slice(&request))

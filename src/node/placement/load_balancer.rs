@@ -51,7 +51,7 @@ pub(crate) async fn follow_load(node: Node) {
             continue;
         }
 
-        let reports = node.inquiries().load_surveys.take(&snapshot).await;
+        let reports = node.load_surveys().take(&snapshot).await;
         balancer.handle_survey(reports, &|id| up_since.get(id).is_some_and(|at| at.elapsed() >= new_for));
         if !balancer.may_move() {
             continue;

@@ -62,7 +62,7 @@ impl LoadSurveys {
         if node == self.cluster.runtime().id() {
             return Some((node.clone(), self.own()));
         }
-        Some((node.clone(), self.cluster.ask_json(&node.node, PeerQuery::Work, &[], REPORT_WITHIN).await?))
+        Some((node.clone(), self.cluster.ask_json(&node.node, PeerQuery::WORK, &[], REPORT_WITHIN).await?))
     }
 
     pub(crate) fn own(&self) -> LoadReport {

@@ -33,10 +33,8 @@ impl SetAsideData {
     pub(crate) async fn list(&self) -> SetAsideList {
         let mut nodes = self.cluster.live_nodes();
         nodes.sort();
-        let lists: Vec<_> = nodes
-            .iter()
-            .map(|node| self.ask::<Vec<SetAside>>(node, PeerQuery::ListSetAside, &[], LIST_WITHIN))
-            .collect();
+        let lists: Vec<_> =
+            nodes.iter().map(|node| self.ask::<Vec<SetAside>>(node, None, LIST_WITHIN)).collect();
         let lists = task::join_all(lists).await;
         let mut all = SetAsideList::default();
         for (node, list) in nodes.iter().zip(lists) {
@@ -50,31 +48,27 @@ impl SetAsideData {
 
     /// Removes an entry for good. `None`: the node did not answer.
     pub(crate) async fn remove(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
-        self.ask(node, PeerQuery::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
+        self.ask(node, Some(name.as_bytes()), REMOVE_WITHIN).await
     }
 
-    /// An older node responds with its load, which parses as neither of the expected responses.
+    /// Requests [`Self::answer`] from a node.
     async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodeName,
-        question: PeerQuery,
-        argument: &[u8],
+        removed: Option<&[u8]>,
         within: Duration,
     ) -> Option<T> {
         if node == self.cluster.own_name() {
-            let response = tokio::time::timeout(within, self.answer(question, argument));
+            let response = tokio::time::timeout(within, self.answer(removed));
             return serde_json::from_slice(&response.await.ok()?).ok();
         }
-        self.cluster.ask_json(node, question, argument, within).await
+        let query = if removed.is_some() { PeerQuery::REMOVE_SET_ASIDE } else { PeerQuery::LIST_SET_ASIDE };
+        self.cluster.ask_json(node, query, removed.unwrap_or_default(), within).await
     }
 
-    /// Responds to any of the requests.
-    pub(crate) async fn answer(&self, question: PeerQuery, argument: &[u8]) -> Vec<u8> {
-        if question == PeerQuery::ReadSetAside {
-            return self.respond_for_restore(argument).await;
-        }
-        let removed =
-            (question == PeerQuery::RemoveSetAside).then(|| String::from_utf8_lossy(argument).into_owned());
+    /// Removes the entry with this name. Without a name, it lists the entries.
+    pub(crate) async fn answer(&self, removed: Option<&[u8]>) -> Vec<u8> {
+        let removed = removed.map(|name| String::from_utf8_lossy(name).into_owned());
         let node = self.cluster.own_name().clone();
         let response = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
             Some(dir) => {

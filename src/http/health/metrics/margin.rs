@@ -4,7 +4,7 @@ use super::page::{Kind, Page};
 use crate::node::Node;
 
 pub(super) fn put(page: &mut Page, node: &Node) {
-    let margin = node.inquiries().margins.own();
+    let margin = node.margins().own();
 
     page.family("tumen_margin", Kind::Gauge, "Number of nodes, or of zones, that may fail together.");
     if let Some(margin) = &margin {

@@ -35,8 +35,7 @@ pub(crate) async fn files(State(app): State<AppState>, uri: Uri) -> Result<Body,
         let holder = holder.clone();
         let name = name.clone();
         async move {
-            let piece =
-                node.inquiries().set_aside.read(&holder, name, place).await.map_err(|err| err.to_string())?;
+            let piece = node.set_aside().read(&holder, name, place).await.map_err(|err| err.to_string())?;
             Ok(piece.map(|piece| {
                 let next = match piece.is_last {
                     true => FilePosition { file: place.file + 1, offset: 0 },

@@ -10,7 +10,7 @@ use crate::node::handle::Node;
 
 /// Starts the guard, if this node declares a job.
 pub(crate) fn guard(node: &Node, is_simulated: bool) {
-    if node.inquiries().declarations.own().work.values().all(|work| work.job.is_none()) {
+    if node.declarations().own().work.values().all(|work| work.job.is_none()) {
         return;
     }
     let actor_tracker = node.runtime().lease_guard().actor_tracker().clone();

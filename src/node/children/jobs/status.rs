@@ -100,7 +100,7 @@ impl<'a> JobSurvey<'a> {
     /// Describes the jobs that have a record or that this node declares, sorted by name.
     pub(crate) fn all(&self) -> Vec<Job> {
         let stored = self.node.names().table().jobs().into_iter().filter_map(|it| Name::new(it.name).ok());
-        let own = self.node.inquiries().declarations.own().work.values();
+        let own = self.node.declarations().own().work.values();
         let declared = own.filter(|work| work.job.is_some()).map(|work| work.name.clone());
         let mut names = BTreeSet::new();
         names.extend(stored.chain(declared));
@@ -151,7 +151,7 @@ impl<'a> JobSurvey<'a> {
     }
 
     fn declaration(&self, name: &Name) -> Option<&DeclaredJob> {
-        self.node.inquiries().declarations.own().work.get(name)?.job.as_ref()
+        self.node.declarations().own().work.get(name)?.job.as_ref()
     }
 
     /// Replaces the state with any that an operator has to know first.

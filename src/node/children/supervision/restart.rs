@@ -122,7 +122,7 @@ impl Restarts {
         if node == self.cluster.own_name() {
             return Some(self.answer(request));
         }
-        self.cluster.ask_json(node, PeerQuery::Restart, request, RESPONSE_WITHIN).await
+        self.cluster.ask_json(node, PeerQuery::RESTART, request, RESPONSE_WITHIN).await
     }
 
     /// Carries an order out. Returns whether this node has the actor.

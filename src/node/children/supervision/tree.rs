@@ -77,7 +77,7 @@ impl Trees {
         }
         let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
         let request = serde_json::json!(query).to_string().into_bytes();
-        self.cluster.ask_json(name, PeerQuery::Tree, &request, within).await.ok_or_else(|| {
+        self.cluster.ask_json(name, PeerQuery::TREE, &request, within).await.ok_or_else(|| {
         format!(
             "it did not answer within {within:?}; `tumen actors` shows whether a handler blocks its threads"
         )

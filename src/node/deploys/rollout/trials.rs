@@ -70,7 +70,7 @@ enum TrialTarget {
 impl Trials {
     pub(super) fn new(node: &Node) -> Self {
         let now = Instant::now();
-        let own = node.inquiries().declarations.own().work.values();
+        let own = node.declarations().own().work.values();
         let singletons = own.filter(|work| !work.is_set()).map(|work| work.name.clone());
         let kinds = node.names().child_kinds().into_iter().map(Family::Kind);
         let sets = node.shard_client().sets.names().into_iter().map(Family::Set);
@@ -329,7 +329,7 @@ fn last_error_here(node: &Node, child: &KnownChild) -> Option<String> {
 pub(super) async fn with_same_release<'a>(node: &Node, hosts: &[&'a Member]) -> Option<Vec<&'a NodeBoot>> {
     let mut alike = Vec::new();
     for host in hosts {
-        if node.inquiries().declarations.has_same_release(host.id()).await? {
+        if node.declarations().has_same_release(host.id()).await? {
             alike.push(host.id());
         }
     }
@@ -356,7 +356,7 @@ fn select(
     is_wanted: &dyn Fn(&[u8], &Child) -> bool,
 ) -> Vec<(Name, Claim)> {
     let prefix: &[u8] = if let Family::Set(set) = family { set.as_bytes() } else { &[] };
-    let declarations = &node.inquiries().declarations;
+    let declarations = node.declarations();
     node.names().table().select(prefix, limit, |name, entry| {
         let Some(child) = entry.child() else { return false };
         Family::of(&child.spec.kind, name) == *family

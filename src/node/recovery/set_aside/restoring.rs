@@ -79,7 +79,7 @@ impl SetAsideData {
                 .ok()
                 .map(Bytes::from)
         } else {
-            self.cluster.ask(node, PeerQuery::ReadSetAside, &request, RESPONSE_WITHIN).await.ok()
+            self.cluster.ask(node, PeerQuery::READ_SET_ASIDE, &request, RESPONSE_WITHIN).await.ok()
         };
 
         let response =
@@ -87,7 +87,7 @@ impl SetAsideData {
         response.ok_or(RestoreError::NoAnswer)?.map_err(RestoreError::Failed)
     }
 
-    pub(super) async fn respond_for_restore(&self, request: &[u8]) -> Vec<u8> {
+    pub(crate) async fn respond_for_restore(&self, request: &[u8]) -> Vec<u8> {
         let request = codec::decode::<Request>(request, FRAME_LEN_MAX).ok();
         let dir = self.cluster.runtime().replication().data_dir().map(Path::to_owned);
         let work = move || {
