@@ -5,20 +5,10 @@ pub use serde;
 pub use tumen_actors::caller::changes::note_async;
 pub use tumen_actors::streams::Ticket as StreamTicket;
 pub use tumen_core::encoding::plain::struct_overhead;
-pub use tumen_core::entities::effects::EffectPolicy;
-pub use tumen_core::entities::indexes::PartType;
-pub use tumen_core::entities::indexes::requests::RowRange;
-pub use tumen_core::entities::projections::ProjectionInfo;
 
+#[cfg(feature = "entities")]
+pub use self::entities::*;
 pub use crate::contexts::timers::Timed;
-pub use crate::entity::effects::projections::Projection;
-pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
-pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
-pub use crate::entity::methods::{Replica, WithOptions, check_partition_stays, keyed_options};
-pub use crate::entity::waits::{Waiter, Waits};
-pub use crate::index::matching::{PlainPart, equal_rows};
-pub use crate::index::query::EachFound;
-pub use crate::index::variants::{read_variant, variant_name};
 pub use crate::json::ErrorSchema;
 pub use crate::message::plain::{NotPlain, PlainMethod, PlainProbe};
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
@@ -40,9 +30,28 @@ pub const REPLY_LATER: () = ();
 
 /// Traits that exist for their compile errors.
 pub mod advice {
+    #[cfg(feature = "entities")]
     pub use crate::entity::events::WithoutEvents;
+    #[cfg(feature = "entities")]
     pub use crate::entity::waits::Optional;
     pub use crate::methods::advice::{
         Casts, Data, Declared, Emits, NoChannel, NoLaterReply, NoStream, Storable,
     };
+}
+
+#[cfg(feature = "entities")]
+mod entities {
+    pub use tumen_core::entities::effects::EffectPolicy;
+    pub use tumen_core::entities::indexes::PartType;
+    pub use tumen_core::entities::indexes::requests::RowRange;
+    pub use tumen_core::entities::projections::ProjectionInfo;
+
+    pub use crate::entity::effects::projections::Projection;
+    pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
+    pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
+    pub use crate::entity::methods::{Replica, WithOptions, check_partition_stays, keyed_options};
+    pub use crate::entity::waits::{Waiter, Waits};
+    pub use crate::index::matching::{PlainPart, equal_rows};
+    pub use crate::index::query::EachFound;
+    pub use crate::index::variants::{read_variant, variant_name};
 }

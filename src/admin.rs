@@ -27,6 +27,7 @@ pub use tumen_core::partitions::transfers::messages::Shown as Transfer;
 #[doc(inline)]
 pub use crate::node::api::cluster::{CreateOutcome, RebalanceOutcome};
 #[doc(inline)]
+#[cfg(feature = "entities")]
 pub use crate::node::api::message_check::{MessageCheck, MessageGap};
 #[doc(inline)]
 pub use crate::node::api::replicas::{ReplicaComparison, SyncTask};
@@ -35,6 +36,7 @@ pub use crate::node::api::settings::{LeaseReason, LeaseStatus, UpgradeOutcome};
 #[doc(inline)]
 pub use crate::node::configuration::cluster_settings::SettingChanged;
 #[doc(inline)]
+#[cfg(feature = "entities")]
 pub use crate::node::messages::client::{
     MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage,
 };

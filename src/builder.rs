@@ -10,6 +10,8 @@ mod start;
 mod tasks;
 #[cfg(feature = "testing")]
 mod testing;
+#[cfg(not(feature = "http"))]
+mod without_http;
 
 use std::fmt;
 use std::future::Future;
@@ -33,10 +35,14 @@ use tumen_core::names::registry::conflict::{Conflict, ConflictPolicy, Resolution
 use tumen_core::partitioner::Partitioner;
 
 use self::settings::{ChildRegistrations, RuntimeHooks};
+#[cfg(not(feature = "http"))]
+use self::without_http::HttpOptions;
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Layer, Source, Value};
+#[cfg(feature = "entities")]
 use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
+#[cfg(feature = "http")]
 use crate::http::{Access, HttpOptions, Role};
 use crate::limits::Limit;
 use crate::methods::Register;
@@ -628,6 +634,7 @@ impl<C> Builder<C> {
     ///
     /// # Panics
     /// As [`axum::Router::merge`] does: an earlier call has added the same route, or both routers have a fallback.
+    #[cfg(feature = "http")]
     pub fn routes(mut self, routes: axum::Router) -> Self {
         self.http.own_routes.add(None, routes);
         self
@@ -647,6 +654,7 @@ impl<C> Builder<C> {
     /// let builder = builder.routes_for(tumen::http::Role::Client, routes);
     /// # Ok(()) }
     /// ```
+    #[cfg(feature = "http")]
     pub fn routes_for(mut self, role: Role, routes: axum::Router) -> Self {
         self.http.own_routes.add(Some(role), routes);
         self
@@ -663,6 +671,7 @@ impl<C> Builder<C> {
     /// let builder = builder.allow_origins(["https://shop.example"]);
     /// # Ok(()) }
     /// ```
+    #[cfg(feature = "http")]
     pub fn allow_origins(mut self, origins: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.http.access.origins.extend(origins.into_iter().map(Into::into));
         self
@@ -699,6 +708,7 @@ impl<C> Builder<C> {
     /// | The hook returns any other error, panics, or runs longer than the timeout of a call | 503. A request for events instead gets a stream with the single event `failed`, so that the browser reconnects |
     ///
     /// For a durable message, the hook runs when the message is stored, and not again when it is handled.
+    #[cfg(feature = "http")]
     pub fn authorize<F>(mut self, hook: impl Fn(Access) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<bool>> + Send + 'static,
@@ -719,6 +729,7 @@ impl<C> Builder<C> {
     /// let builder = builder.allow_sending(Duration::from_secs(60));
     /// # Ok(()) }
     /// ```
+    #[cfg(feature = "http")]
     pub fn allow_sending(mut self, delay_max: Duration) -> Self {
         self.http.access.delay_max = Some(delay_max);
         self
@@ -736,6 +747,7 @@ impl<C> Builder<C> {
     /// let builder = builder.allow_lookups().authorize(|access| async move { Ok(access.kind() == "product") });
     /// # Ok(()) }
     /// ```
+    #[cfg(feature = "http")]
     pub fn allow_lookups(mut self) -> Self {
         self.http.access.allows_lookups = true;
         self
@@ -890,6 +902,7 @@ impl<C> Builder<C> {
 impl<C> Builder<C> {
     /// Registers an entity kind with hand-written messages: `.entity::<Cart>(|e| e.handles::<Add>())`. If the
     /// entity also has methods, they are registered too, as [`Self::register`] would do.
+    #[cfg(feature = "entities")]
     pub fn entity<E: Entity>(
         mut self,
         messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,

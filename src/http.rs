@@ -47,6 +47,7 @@ pub(crate) mod deploys;
 pub(crate) mod entities;
 pub(crate) mod health;
 pub(crate) mod membership;
+#[cfg(feature = "entities")]
 pub(crate) mod messages;
 mod openapi;
 mod operations;
@@ -80,17 +81,28 @@ pub use server::web_socket::{Socket, SocketUpgrade};
 use crate::node::{HttpRouters, Node, Server};
 use server::listener::Limits;
 
-/// Serves a node's HTTP interface on a port that is bound already.
-///
-/// # Errors
-/// The listener does not know its own address.
-pub(crate) fn serve(node: &Node, options: Arc<HttpOptions>, listener: TcpListener) -> io::Result<Server> {
-    let stopping = CancellationToken::new();
-    let app = app::AppState::new(node.clone(), stopping.clone());
-    let guard = security::guard::Guard::of(node, options);
-    let routes = routes::routes(app.clone(), guard.clone());
-    let shortcut = Some(server::shortcut::Shortcut { app, guard });
-    Server::start(listener, routes, shortcut, Limits::of(node), node.secrets().tls().cloned(), stopping)
+impl HttpOptions {
+    /// Serves a node's HTTP interface on a port that is bound already.
+    ///
+    /// # Errors
+    /// The listener does not know its own address.
+    pub(crate) fn serve(self: Arc<Self>, node: &Node, listener: TcpListener) -> io::Result<()> {
+        let stopping = CancellationToken::new();
+        let app = app::AppState::new(node.clone(), stopping.clone());
+        let guard = security::guard::Guard::of(node, self);
+        let routes = routes::routes(app.clone(), guard.clone());
+        let shortcut = Some(server::shortcut::Shortcut { app, guard });
+        let server = Server::start(
+            listener,
+            routes,
+            shortcut,
+            Limits::of(node),
+            node.secrets().tls().cloned(),
+            stopping,
+        )?;
+        node.keep_server(server);
+        Ok(())
+    }
 }
 
 impl HttpRouters for HttpOptions {

@@ -17,6 +17,7 @@ use tumen_core::encoding::{self, Encoding};
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
+#[cfg(feature = "entities")]
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
 use crate::message::{EncodeError, KeyedContent, Message, decode, decode_message, encode};
@@ -28,7 +29,10 @@ pub type ErrorSchema = Option<(&'static str, fn() -> Value)>;
 pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, ArgsError>;
 
 /// Converts the state of an entity into JSON.
+#[cfg(feature = "entities")]
 pub(crate) type WriteState = fn(EntityCopy) -> Result<Vec<u8>>;
+#[cfg(not(feature = "entities"))]
+pub(crate) type WriteState = std::convert::Infallible;
 
 /// Why a value can't be converted from or into JSON.
 #[derive(Debug, thiserror::Error)]

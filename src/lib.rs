@@ -58,6 +58,17 @@
 //! | test a whole cluster without processes | the module `testing`, with the feature of that name |
 //! | operate a cluster | [`admin`], [`cluster`], [`state`] |
 //!
+//! # Cargo features
+//!
+//! Two features are on by default. Jobs, singletons, children, workers and topics need neither.
+//!
+//! - `entities` adds [`#[tumen::entity]`](macro@entity), [`collections`] and [`index`]. A node without this feature
+//!   still stores and replicates the entities of other nodes.
+//! - `http` adds the [`http`] interface, which the `tumen` command, the dashboard and backups use. A node without this
+//!   feature rejects the setting `http`, and seeds with an HTTP address.
+//!
+//! The manual lists [all features](manual::reference::cargo_features).
+//!
 //! # In an existing program
 //!
 //! - tumen enables the rustls crypto provider `aws_lc_rs`. If your program uses `ring`, start `main` with
@@ -82,6 +93,10 @@
 
 // An application's futures contain ours, and must still prove within the default limit of 128 that they are `Send`.
 #![cfg_attr(clippy, recursion_limit = "104")]
+#![cfg_attr(
+    not(all(feature = "entities", feature = "http")),
+    allow(rustdoc::broken_intra_doc_links, reason = "the documentation describes the default features")
+)]
 
 #[doc(hidden)]
 pub mod __cli;
@@ -92,10 +107,14 @@ pub mod admin;
 pub mod arbiter;
 mod audit;
 pub mod cluster;
+#[cfg(feature = "entities")]
 pub mod collections;
 pub mod config;
+mod entity_kinds;
 pub mod error;
+#[cfg(any(feature = "http", feature = "kubernetes", feature = "otlp"))]
 mod https;
+#[cfg(feature = "entities")]
 mod index_values;
 mod json;
 pub mod kv;
@@ -121,13 +140,16 @@ mod timers;
 
 // rustdoc lists methods in the order of their modules. The blank lines keep rustfmt from sorting these.
 mod builder;
+#[cfg(feature = "entities")]
 pub mod entity;
+#[cfg(feature = "entities")]
 pub mod index;
 pub mod worker;
 
 pub mod names;
 
 pub mod health;
+#[cfg(feature = "http")]
 pub mod http;
 pub mod topics;
 
@@ -137,6 +159,7 @@ pub mod state;
 mod contexts;
 
 /// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
+#[cfg(feature = "http")]
 pub use axum;
 /// The version of ractor that this crate uses. Actors that you pass to [`Node::host`] must come from it.
 pub use ractor;
@@ -147,6 +170,7 @@ pub use tumen_core::partitions::public_error::CallError;
 #[doc = include_str!("names/macro.md")]
 pub use tumen_macros::child;
 #[doc = include_str!("entity/macro.md")]
+#[cfg(feature = "entities")]
 pub use tumen_macros::entity;
 #[doc = include_str!("error/fallible.md")]
 pub use tumen_macros::fallible;
@@ -156,9 +180,13 @@ pub use tumen_macros::typed_error;
 pub use tumen_macros::worker;
 
 pub use self::builder::Builder;
+#[cfg(feature = "entities")]
 pub use self::entity::context::EntityContext;
+#[cfg(feature = "entities")]
 pub use self::entity::effects::{EffectContext, EffectContextOf, EffectId};
+#[cfg(feature = "entities")]
 pub use self::entity::entity_ref::EntityRef;
+#[cfg(feature = "entities")]
 pub use self::entity::traits::Entity;
 pub use self::error::variants::{Error, Result};
 pub use self::message::Message;
@@ -171,6 +199,7 @@ pub use self::names::spec::ChildSpec;
 pub use self::node::api::admin::Admin;
 pub use self::node::api::name_events::Down;
 pub use self::node::api::topics::Topic;
+#[cfg(feature = "entities")]
 pub use self::node::entities::entity_events::Watched;
 pub use self::node::handle::Node;
 pub use self::node::topics::topic::TopicEvent;

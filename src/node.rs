@@ -15,7 +15,7 @@
 //! for each feature. `assembly.rs` creates the components, and `handle.rs` lists them. A component has
 //! private fields and refers to the other components that it needs, but never to the node. The files have no
 //! dependency cycles, and are layered in this order: the components, the handle, the tasks that use the
-//! handle, the API, and the assembly.
+//! handle, the API, and the assembly. `optional.rs` stands in for the components of a Cargo feature that is off.
 
 pub(crate) mod application;
 mod assembly;
@@ -26,7 +26,9 @@ pub(crate) mod deploys;
 pub(crate) mod entities;
 pub(crate) mod health;
 pub(crate) mod membership;
+#[cfg(feature = "entities")]
 pub(crate) mod messages;
+pub(crate) mod optional;
 pub(crate) mod placement;
 pub(crate) mod recovery;
 mod resources;
@@ -47,6 +49,7 @@ pub use api::subscriptions::News;
 pub(crate) use application::{Application, NodeCell, OwnNode};
 pub(crate) use backup::worker_state::Backups;
 pub(crate) use children::name_client::KnownChild;
+#[cfg(feature = "entities")]
 pub(crate) use deploys::changed_methods::call_instead;
 pub(crate) use deploys::readiness::Probe;
 pub(crate) use hand_written::casts::cast_by_route;
@@ -70,6 +73,7 @@ pub(crate) use workers::partition_client::PartitionClient;
 pub(crate) use self::assembly::Ingredients;
 pub(crate) use self::server::Server;
 pub(crate) use api::admin::Admin;
+#[cfg(feature = "entities")]
 pub(crate) use api::message_check::MessageCheck;
 pub(crate) use api::name_events::Down;
 pub(crate) use api::names::ChildCounts;
@@ -79,6 +83,7 @@ pub(crate) use children::name_client::{ChildInfo, Registration};
 pub(crate) use configuration::cluster_wide::{ConfigEvent, ConfigValue};
 pub(crate) use hand_written::calls::ReplicaRead;
 pub(crate) use health::cluster_event::{ClusterEvent, EventKind, PartitionRef, Rejoined};
+#[cfg(feature = "entities")]
 pub(crate) use messages::client::{MessageBacklog, UndeliveredMessage};
 pub(crate) use workers::calls::WithPosition;
 pub(crate) use workers::partition::{Partition, PartitionStats};

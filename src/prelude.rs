@@ -3,9 +3,13 @@
 pub use serde::{Deserialize, Serialize};
 
 pub use crate::cluster::AssignmentsUpdated;
+#[cfg(feature = "entities")]
 pub use crate::entity::context::EntityContext;
+#[cfg(feature = "entities")]
 pub use crate::entity::entity_ref::EntityRef;
+#[cfg(feature = "entities")]
 pub use crate::entity::traits::Entity;
+#[cfg(feature = "entities")]
 pub use crate::entity::{EntityAsyncQuery, EntityHandler, EntityQuery};
 pub use crate::error::variants::{Error, Result};
 pub use crate::message::Message;

@@ -1,13 +1,11 @@
 //! The timers of one worker, child or entity. Each delivers a message to one of its handlers.
 
-use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
-use tumen_actors::entities::EntityTimers;
 use tumen_actors::supervision::{ActorLimit, GaugeOwner, LimitGauges};
 use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::CallChain;
@@ -17,6 +15,8 @@ use crate::message::{AnyHandler, EncodeError, Message, store};
 
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
+#[cfg(feature = "entities")]
+mod entities;
 pub(crate) mod log;
 pub(crate) mod times;
 
@@ -218,46 +218,5 @@ impl Timers {
 
     fn all_mut(&mut self) -> &mut Vec<Timer> {
         &mut Arc::make_mut(self.list.get_or_insert_with(|| Arc::new(TimerList(Vec::new())))).0
-    }
-}
-
-/// The runtime rolls the timers of entities back, because they outlive an object that panics.
-impl Timers {
-    pub(crate) fn from_shared(shared: Option<Arc<dyn EntityTimers>>) -> Self {
-        Self::of(shared.and_then(|shared| (shared as Arc<dyn Any + Send + Sync>).downcast().ok()))
-    }
-
-    pub(crate) fn share(&self) -> Option<Arc<dyn EntityTimers>> {
-        self.list.clone().filter(|list| !list.0.is_empty()).map(|list| list as _)
-    }
-
-    /// Continues the timers of a previous object. The current ones stay if they have other names.
-    pub(crate) fn resume(&mut self, previous: Arc<dyn EntityTimers>) {
-        let present = std::mem::replace(self, Self::from_shared(Some(previous)));
-        for timer in present.all() {
-            if self.position(&timer.name).is_none() && self.all().len() < TIMERS_MAX {
-                self.insert(timer.clone());
-            }
-        }
-    }
-}
-
-impl EntityTimers for TimerList {
-    fn next_due(&self) -> Option<Instant> {
-        self.0.first().map(|timer| timer.due)
-    }
-
-    fn limit_of_next(&self) -> Option<&'static str> {
-        self.0.first()?.limit
-    }
-
-    fn name_of_next(&self) -> Option<&str> {
-        Some(&self.0.first()?.name)
-    }
-
-    fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>> {
-        let mut timers = Timers::of(Some(self));
-        timers.fire();
-        timers.share()
     }
 }

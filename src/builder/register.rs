@@ -1,6 +1,7 @@
 //! The trait behind [`Builder::register`], and the declaration of kinds that are no longer registered.
 
 use super::Builder;
+#[cfg(feature = "entities")]
 use crate::entity::EntityMethods;
 
 /// An actor that [`Builder::register`] accepts. Only the macros implement this trait.
@@ -15,6 +16,7 @@ pub trait Register {
     fn register_with<C>(builder: Builder<C>) -> Builder<C>;
 }
 
+#[cfg(feature = "entities")]
 #[diagnostic::do_not_recommend]
 impl<E: EntityMethods> Register for E {
     fn register_with<C>(builder: Builder<C>) -> Builder<C> {

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpSocket};
 use tumen_actors::calls::{Kinds, WorkerKind};
-use tumen_actors::entities::{self, EntityKinds, PerNode};
 use tumen_actors::names::children::child::ChildKinds;
-use tumen_actors::node::{Runtime, StartError};
+use tumen_actors::node::{Runtime, SeedDiscovery, StartError};
 use tumen_actors::platform;
 use tumen_actors::transport::Credentials;
 use tumen_core::PlacementName;
@@ -19,6 +18,7 @@ use tumen_core::cluster::membership::loopback::is_served_by;
 use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::sorting::CollectOrdered;
 
+use super::HttpOptions;
 use super::callbacks::CallbackGuard;
 use super::default_dir;
 use super::settings::{
@@ -27,14 +27,12 @@ use super::settings::{
 };
 use crate::config::{Address, Config, Program};
 use crate::error::{ChildError, Error, Result};
-use crate::http::{self, HttpOptions};
 use crate::names::task_child::DeclaredTasks;
 use crate::node::backup::worker_state;
 use crate::node::children::{declarations, declared_starts};
-use crate::node::membership::http_discovery::{self, HttpDiscovery};
+use crate::node::optional::HttpDiscovery;
 use crate::node::workers::message_names::MessageNames;
 use crate::node::{Application, Ingredients, Node, Secrets};
-use crate::timers::times::read_cron;
 
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -77,20 +75,15 @@ async fn start_node(
     application.check()?;
     http_options.check().await?;
 
-    let per_node = Arc::new(PerNode {
-        runs_twice: application.runs_handlers_twice,
-        read_cron: Some(read_cron),
-        ..PerNode::default()
-    });
     let node_cell = application.node();
-    let entity_kinds = EntityKinds { all: application.entities.into(), per_node };
-    if !entity_kinds.all.is_empty() {
+    let entity_kinds = application.entities.finish(application.runs_handlers_twice);
+    if let Some(worker) = entity_kinds.worker_kind() {
         if config.consistency.is_available() {
             return Err(Error::Registration(
                 "entities cannot merge, so they need consistency majority".into(),
             ));
         }
-        kinds.push(entities::worker_kind(entity_kinds.clone()));
+        kinds.push(worker);
     }
 
     let kinds = Kinds::new(kinds)?;
@@ -134,14 +127,14 @@ async fn start_node(
         }
     };
     let Ports { addresses, connect, listener, http } = ports;
-    if listener.is_some() && http.is_none() && !http_options.own_routes.is_empty() {
+    if listener.is_some() && http.is_none() && http_options.has_own_routes() {
         tracing::warn!(
             "the application's routes are not served, because the node has no HTTP port; set `http`"
         );
     }
 
     let worker_names = kinds.iter().filter(|kind| !kind.runs_entities()).map(|kind| kind.name.to_string());
-    let entity_names = entity_kinds.all.iter().map(|kind| kind.name.to_string());
+    let entity_names = entity_kinds.names().map(str::to_owned);
     let child_names = child_types.iter().map(|one| one.kind.to_string());
     let start = default_dir::Start {
         address: addresses.cluster.clone(),
@@ -154,8 +147,7 @@ async fn start_node(
     default_dir::check_members(&config, &start).map_err(|err| with_advice(&config, err))?;
 
     let http_seeds = HttpDiscovery::new(&config, addresses.http.as_deref(), &secrets);
-    let discover =
-        http_discovery::combine(http_seeds.clone().map(HttpDiscovery::into_function), hooks.discover);
+    let discover = combine(http_seeds.clone().map(HttpDiscovery::into_function), hooks.discover);
     let mut hooks = RuntimeHooks { discover, ..hooks };
     let listeners = std::mem::take(&mut hooks.callbacks);
     let resolver = children.resolver.unwrap_or_else(|| config.conflicts.into());
@@ -209,11 +201,24 @@ async fn start_node(
     }
 
     if let Some(listener) = http {
-        let server =
-            http::serve(&node, http_options, listener).map_err(system_error("cannot serve the HTTP port"))?;
-        node.keep_server(server);
+        http_options.serve(&node, listener).map_err(system_error("cannot serve the HTTP port"))?;
     }
     Ok(node)
+}
+
+/// Combines two searches. If there is only one, returns that one.
+fn combine(one: Option<SeedDiscovery>, other: Option<SeedDiscovery>) -> Option<SeedDiscovery> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(Arc::new(move || {
+            let searches = (one(), other());
+            Box::pin(async move {
+                let (mut found, more) = tokio::join!(searches.0, searches.1);
+                found.extend(more);
+                found
+            })
+        })),
+        (one, other) => one.or(other),
+    }
 }
 
 /// Adds how to start afresh to an error that the contents of a default data directory may have caused.

@@ -33,8 +33,8 @@ impl<C> Builder<C> {
         let count = self.count_kinds();
         self.kinds.retain(|worker| !worker.as_ref().is_ok_and(|worker| worker.name.as_str() == kind));
         self.children.kinds.retain(|child| !child.as_ref().is_ok_and(|child| child.kind.as_str() == kind));
-        self.application.entities.retain(|entity| entity.name != kind);
-        if self.count_kinds() == count {
+        let was_entity = self.application.entities.remove(kind);
+        if !was_entity && self.count_kinds() == count {
             let problem =
                 format!("the kind {kind} can't be removed, because it is not registered; register it first");
             self.application.problems.push(problem);
@@ -51,7 +51,7 @@ impl<C> Builder<C> {
     }
 
     fn count_kinds(&self) -> usize {
-        self.kinds.len() + self.children.kinds.len() + self.application.entities.len()
+        self.kinds.len() + self.children.kinds.len()
     }
 
     pub(crate) const fn running_handlers_twice(mut self, runs_twice: bool) -> Self {

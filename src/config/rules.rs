@@ -37,6 +37,9 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     complete_fleet_node(&mut values, has_arbiter);
     validator.check_name(&mut values);
     validator.read_secrets(&mut values);
+    if !cfg!(feature = "http") {
+        validator.reject_http(&mut values);
+    }
     validator.choose_listen_address(&mut values);
 
     if values.consistency.is_some_and(SplitPolicy::is_available) {
@@ -205,6 +208,30 @@ impl Validator {
             self.add_problem(name, format!("the cookie {reason}"));
         }
         self.warnings.extend(short_token_warning(name, secret));
+    }
+
+    /// Rejects the settings that a program without the feature `http` could only ignore.
+    fn reject_http(&mut self, values: &mut Partial) {
+        let has_port = values.http.take_if(|http| matches!(http, Http::At(_))).is_some();
+        let joins_by_http = values.join.iter().flatten().any(|seed| matches!(seed, Seed::Http(_)));
+        let has_known_nodes = values.known_nodes.as_ref().is_some_and(|seeds| !seeds.is_empty());
+
+        for (name, is_used, remedy) in [
+            ("http", has_port, "remove the setting"),
+            ("join", joins_by_http, "list only cluster ports"),
+            ("known_nodes", has_known_nodes, "list cluster ports in `join`"),
+        ] {
+            if is_used {
+                let subject = self.subject(name, None);
+                self.add_problem(
+                    name,
+                    format!(
+                        "{subject} has an HTTP address, but this program was built without tumen's Cargo feature `http`; \
+                         enable the feature, or {remedy}"
+                    ),
+                );
+            }
+        }
     }
 
     /// If only the HTTP port is configured, the cluster port has a fixed distance from it.

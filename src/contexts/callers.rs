@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::caller;
 
+#[cfg(feature = "entities")]
 use crate::entity::{Entity, EntityContext};
 use crate::names::ChildContext;
 use crate::node::Node;
@@ -60,6 +61,7 @@ impl<W: 'static> Context<W> {
 }
 
 /// # The caller
+#[cfg(feature = "entities")]
 impl<E: Entity> EntityContext<E> {
     caller_methods!(E);
 }

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "entities")]
 use tumen_core::entities::handlers::condition::Condition;
 
+#[cfg(feature = "entities")]
 use crate::entity::context::check_not_reserved;
+#[cfg(feature = "entities")]
 use crate::entity::{self, Entity, EntityContext, EntityHandler, MessageFor};
 use crate::error::Result;
 use crate::message::Message;
@@ -112,6 +115,7 @@ impl<C> ChildContext<C> {
 ///
 /// These methods are for messages and hooks that you write without the macro. If you use the macro, call
 /// [`Self::send_to`], [`Self::schedule`] and [`Self::timer`] instead.
+#[cfg(feature = "entities")]
 impl<E: Entity> EntityContext<E> {
     /// Like [`Self::send_to`], but with a hand-written message. If the receiver rejects the message, tumen
     /// returns it to the sender's [`Entity::on_returned`].

@@ -7,6 +7,7 @@ use tumen_actors::call_chain;
 use tumen_core::names::Name;
 use tumen_core::wire::stable_hash;
 
+#[cfg(feature = "entities")]
 use crate::entity::{Entity, EntityContext};
 use crate::error::Result;
 use crate::message::Message;
@@ -106,6 +107,7 @@ impl<W: 'static> Context<W> {
 }
 
 /// # Monitors and subscriptions
+#[cfg(feature = "entities")]
 impl<E: Entity> EntityContext<E> {
     monitor_methods!(E);
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "entities")]
 use crate::entity::{Entity, EntityContext, EntityHandler};
 use crate::error::Result;
 use crate::message::Message;
@@ -100,5 +101,9 @@ macro_rules! typed_timers {
 typed_timers! {
     Context: Worker, Handle;
     ChildContext: Child, Receive;
+}
+
+#[cfg(feature = "entities")]
+typed_timers! {
     EntityContext: Entity, EntityHandler;
 }

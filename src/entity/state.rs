@@ -158,7 +158,7 @@ fn read_whole_into(slot: &mut dyn Slot, copy: &EntityCopy) -> Result<bool, Error
 
 fn stored_as_json(copy: EntityCopy) -> Result<Vec<u8>, Error> {
     let record = copy.record.clone();
-    match untyped::with_items(copy) {
+    match untyped::items::with_items(copy) {
         Ok(json) => Ok(json.to_string().into_bytes()),
         Err(err) => {
             Err(Error::runtime_rejection(format!("the state of {:?} has no JSON form: {err}", record.id())))

@@ -9,9 +9,9 @@ use tumen_actors::calls::call_durations::CallDurations;
 use tumen_core::NodeName;
 use tumen_core::partitions::routing::RouteError;
 
-use super::entities::entity_events::watchers_max;
 use super::health::events::LISTENERS_MAX;
 use super::requests::error_response::ErrorResponse;
+use super::workers::watchers::watchers_max;
 use crate::error::Error;
 use crate::node::Node;
 

@@ -22,9 +22,11 @@
 //! MiB.
 
 mod consistent_snapshots;
+pub(crate) mod holds;
 mod keys;
 // Only for the package `tumen-cli`; it may change in every version.
 pub(crate) mod lost_rows;
+#[cfg(feature = "entities")]
 pub(crate) mod one_entity;
 mod records;
 pub(crate) mod restore;

@@ -1,5 +1,6 @@
 //! `GET /openapi.json`: an OpenAPI 3.1 description of the built-in routes and of those that the application registered.
 
+#[cfg(feature = "entities")]
 mod lookups;
 
 use std::collections::BTreeSet;
@@ -11,13 +12,22 @@ use serde_json::{Map, Value, json};
 use super::app::AppState;
 use super::operations::{CHILD_PARAMETERS, MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
 use super::requests::parameters::LAST_EVENT_ID;
-use crate::index::IndexInfo;
 use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
+use crate::node::Node;
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
-    let offered: Vec<_> = app.node.indexes().all().filter(|(_, index)| index.is_http).collect();
-    Json(describe(app.node.json(), &offered))
+    Json(describe(app.node.json(), |paths| add_lookups(paths, &app.node)))
 }
+
+#[cfg(feature = "entities")]
+fn add_lookups(paths: &mut Paths, node: &Node) {
+    for (kind, index) in node.indexes().all().filter(|(_, index)| index.is_http) {
+        lookups::add(paths, kind, &index, &node.json().queries_of(kind));
+    }
+}
+
+#[cfg(not(feature = "entities"))]
+const fn add_lookups(_: &mut Paths, _: &Node) {}
 
 /// Returns the path of each built-in operation.
 pub(super) fn built_in_paths() -> impl Iterator<Item = &'static str> {
@@ -46,7 +56,7 @@ impl Paths {
     }
 }
 
-fn describe(application: &JsonInterface, indexes: &[(&str, IndexInfo)]) -> Value {
+fn describe(application: &JsonInterface, add_more: impl FnOnce(&mut Paths)) -> Value {
     let mut paths = Paths::default();
     for &Operation { method, path, parameters, request, response, summary } in OPERATIONS.iter() {
         let method = method.to_lowercase();
@@ -68,9 +78,7 @@ fn describe(application: &JsonInterface, indexes: &[(&str, IndexInfo)]) -> Value
             operation(&path, WATCH_PARAMETERS, [None, Some(stream)], &format!("Follow the events of {kind}"));
         paths.add("get", &path, &format!("{kind} events"), operation);
     }
-    for (kind, index) in indexes {
-        lookups::add(&mut paths, kind, index, &application.queries_of(kind));
-    }
+    add_more(&mut paths);
 
     json!({
         "openapi": "3.1.0",
@@ -243,7 +251,7 @@ mod tests {
 
     #[test]
     fn the_description_has_exactly_the_routes_of_the_router() {
-        let mut paths = describe(&JsonInterface::default(), &[])["paths"].as_object().unwrap().clone();
+        let mut paths = describe(&JsonInterface::default(), |_| {})["paths"].as_object().unwrap().clone();
         let (router, _) = include_str!("routes.rs").split_once(".fallback(").unwrap();
         for route in router.split(".route(").skip(1) {
             let path = route.split('"').nth(1).unwrap().replace('*', "");

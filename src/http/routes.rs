@@ -14,14 +14,13 @@ use tumen_core::GroupId;
 use tumen_core::partitions::replication::PartitionState;
 
 use super::app::{AppState, no_member, no_snapshot, node_name};
-use super::backup::{self, restore, state};
+use super::backup::{self, holds, restore, state};
 use super::children::{jobs, management, shards, supervision};
 use super::configuration::{cluster_config, limits, process, settings};
 use super::deploys::{kinds, upgrade};
-use super::entities::{entity_events, indexes, listing, purge, stored_entities};
+use super::entities::{self, purge};
 use super::health::{cluster_health, console, events, metrics};
 use super::membership::{bootstrap, seeds};
-use super::messages::backlog;
 use super::placement::draining;
 use super::recovery::{losses, lost_majority, set_aside};
 use super::registry::{meta, names};
@@ -54,7 +53,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     let node = &app.node;
     let options = Arc::clone(&access_guard.options);
     let kv = || get(kv::get).merge(put(kv::put)).merge(delete(kv::delete));
-    let mut routes = indexes::routes(node);
+    let mut routes = entities::routes(node);
     // An application without such messages may have this path for a route of its own.
     if node.json().routes.iter().any(|route| route.receiver == Receiver::Child) {
         routes = routes.route("/children/{kind}/{key}/{message}", post(calls::call));
@@ -109,26 +108,14 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/views", get(cluster_health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
-        .route("/cluster/indexes", get(indexes::list))
-        .route("/cluster/indexes/verify", post(indexes::verify))
         .route("/cluster/lease", get(settings::lease))
         .route("/cluster/arbiter", get(settings::arbiter))
         .route("/cluster/arbiter/former-copies", get(bootstrap::former_copies))
         .route("/cluster/arbiter/former-copies/{place}", delete(bootstrap::delete_former_copy))
         .route("/cluster/arbiter/former-copies/{place}/restore", post(bootstrap::restore_former_copy))
-        .route("/cluster/messages", get(backlog::backlog))
-        .route("/cluster/messages/check", get(backlog::check))
-        .route("/cluster/messages/failing", get(backlog::failing))
-        .route("/cluster/messages/dead", get(backlog::dead))
-        .route("/cluster/messages/delayed", get(backlog::delayed))
-        .route("/cluster/messages/{id}", delete(backlog::discard))
-        .route("/cluster/messages/{id}/retry", post(backlog::retry))
-        .route("/cluster/messages/{id}/skip", post(backlog::skip))
-        .route("/cluster/projections", get(backlog::projections))
-        .route("/cluster/effects", get(backlog::effects))
         .route(
             "/cluster/effects/hold",
-            get(backlog::held).merge(put(backlog::hold)).merge(delete(backlog::release)),
+            get(holds::held).merge(put(holds::hold)).merge(delete(holds::release)),
         )
         .route("/cluster/format", get(upgrade::format))
         .route("/cluster/upgrade", post(upgrade::upgrade))
@@ -182,7 +169,6 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
             "/backup/cuts/{id}",
             put(backup::keep_consistent_snapshot).merge(delete(backup::end_consistent_snapshot)),
         )
-        .route("/backup/entity", post(backup::one_entity::restore_entity))
         .route("/backup/messages", delete(backup::drop_messages))
         .route(
             "/backup/keys",
@@ -221,17 +207,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/singletons/{name}/resume", post(management::resume))
         .route("/singletons/{name}/remove", post(management::remove))
         .route("/singletons/{name}/echo", post(management::echo))
-        .route("/entities", get(listing::kinds))
-        .route("/entities/{kind}", get(listing::keys))
-        .route("/entities/{kind}/{key}", get(listing::show))
-        .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).merge(post(calls::call)))
-        .route("/entities/{kind}/{key}/{message}/if-exists", post(calls::call_if_exists))
         .route("/workers/{kind}/{key}/{message}", post(calls::call))
-        .route("/state/entities/{kind}", get(listing::export))
-        .route(
-            "/state/entities/{kind}/{key}",
-            get(stored_entities::show).merge(delete(stored_entities::delete)),
-        )
         .route("/openapi.json", get(openapi::show))
         .route("/kv", kv())
         .route("/kv/", kv())

@@ -28,6 +28,7 @@ mod exchange;
 mod format;
 mod jobs;
 mod losses;
+#[cfg(feature = "entities")]
 mod messages;
 mod names;
 mod process;
@@ -64,6 +65,7 @@ pub use exchange::{Group, GroupMember, GroupMembers, Groups, Said, Topic, Topics
 pub use format::{ClusterFormat, ClusterUpgraded};
 pub use jobs::{JobRequested, Jobs};
 pub use losses::{LossReport, PartitionIds};
+#[cfg(feature = "entities")]
 pub use messages::UndeliveredMessages;
 pub use names::{
     AllMeta, Child, ChildStates, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild,

@@ -6,3 +6,4 @@
 pub(crate) mod calls;
 pub(crate) mod kv;
 pub(crate) mod streams;
+pub(crate) mod watchers;

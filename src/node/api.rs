@@ -31,7 +31,10 @@ mod balance;
 mod limits;
 
 // Repairs.
+mod holds;
 mod kinds;
 mod losses;
+#[cfg(feature = "entities")]
 pub(crate) mod message_check;
+#[cfg(feature = "entities")]
 pub(crate) mod messages;

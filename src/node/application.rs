@@ -5,13 +5,13 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::SetOnce;
-use tumen_actors::entities::EntityKind;
 use tumen_actors::opaque::Opaque;
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::partitions::request::MessageId;
 
 use super::handle::{Inner, Node};
 use super::resources::Providers;
+use crate::entity_kinds::RegisteredKinds;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
 use crate::limits::Limit;
@@ -20,7 +20,7 @@ use crate::message::table::MessageEntry;
 pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
     node: Option<NodeCell>,
-    pub(crate) entities: Vec<Arc<EntityKind>>,
+    pub(crate) entities: RegisteredKinds,
     /// See [`Builder::removed_kind`](crate::Builder::removed_kind).
     pub(crate) removed_kinds: BTreeSet<String>,
     pub(crate) json: JsonInterface,
@@ -37,7 +37,7 @@ pub(crate) struct Application {
     /// The release that the node announces.
     pub(crate) release: Release,
     pub(crate) providers: Providers,
-    /// See [`PerNode::runs_twice`](tumen_actors::entities::PerNode::runs_twice).
+    /// See [`RegisteredKinds::finish`].
     pub(crate) runs_handlers_twice: bool,
     /// Mistakes in the registrations, which the start reports.
     pub(crate) problems: Vec<String>,
@@ -56,7 +56,7 @@ impl Application {
         let json = JsonInterface { routes: Vec::new(), states: BTreeMap::new(), events: BTreeMap::new() };
         Self {
             node: None,
-            entities: Vec::new(),
+            entities: RegisteredKinds::NONE,
             removed_kinds: BTreeSet::new(),
             json,
             message_names: Vec::new(),

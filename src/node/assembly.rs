@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-use tumen_actors::entities::EntityKinds;
 use tumen_actors::node::Runtime;
 use tumen_actors::streams::Streams;
 use tumen_actors::task;
@@ -14,7 +13,6 @@ use tumen_core::Kind;
 use tumen_core::names::children::declared::DeclaredWork;
 
 use super::application::NodeCell;
-use super::backup::consistent_snapshots::ConsistentSnapshots;
 use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
@@ -32,12 +30,7 @@ use super::configuration::limit_settings;
 use super::deploys::readiness::Readiness;
 use super::deploys::removed_workers::RemovedWorkers;
 use super::deploys::rollout;
-use super::entities::entity_events::EventRequests;
-use super::entities::entity_records::EntityClient;
-use super::entities::index_client::IndexClient;
 use super::entities::purge::Purges;
-use super::entities::wait_channels::WaitChannels;
-use super::entities::waiting_queries::WaitingQueries;
 use super::handle::{HttpRouters, Inner, Node};
 use super::health::events::EventLog;
 use super::health::events::delivery::{self, Callbacks};
@@ -47,9 +40,8 @@ use super::health::node_views::Views;
 use super::health::round_trips::RoundTrips;
 use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
-use super::membership::http_discovery::HttpDiscovery;
 use super::membership::peer_query_handler;
-use super::messages::client::MessageClient;
+use super::optional::{BackupParts, EntityParts, HttpDiscovery};
 use super::placement::draining::NodeOrders;
 use super::placement::load_balancer::follow_load;
 use super::placement::load_survey::LoadSurveys;
@@ -64,15 +56,15 @@ use super::workers::calls::WorkerClient;
 use super::workers::message_names::{MessageNames, MessageSender};
 use super::workers::partition_client::PartitionClient;
 use crate::config::Config;
+use crate::entity_kinds::OwnKinds;
 use crate::json::{JsonInterface, ReadArgs};
-use crate::node::backup::restored_messages::RestoredMessages;
 use crate::timers::log::ScheduleLog;
 
 /// What the start has checked, opened and started before the node's handle exists.
 pub(crate) struct Ingredients {
     pub(crate) config: Config,
     pub(crate) runtime: Runtime,
-    pub(crate) entity_kinds: EntityKinds,
+    pub(crate) entity_kinds: OwnKinds,
     pub(crate) replicated_kinds: BTreeMap<Kind, bool>,
     pub(crate) message_names: MessageNames,
     pub(crate) read_args: BTreeMap<Kind, ReadArgs>,
@@ -117,7 +109,6 @@ impl Node {
         let stopped = CancellationToken::new();
         let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
         let entity_copies = EntityCopies::new(partitions.clone());
-        let entities = EntityClient::new(partitions.clone(), entity_copies.clone(), entity_kinds);
         let message_sender = Arc::new(MessageSender::new(runtime.clone(), message_names));
         let config = Arc::new(config);
         let cluster = ClusterClient::new(runtime.clone());
@@ -140,29 +131,20 @@ impl Node {
             read_args,
         ));
         let has_kinds = !replicated_kinds.is_empty();
-        let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
+        let backups = Arc::new(Backups::new(partitions.clone(), entity_copies, replicated_kinds));
 
-        let lines = WaitChannels::new(partitions.clone());
         let inner = Inner {
             is_simulated,
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
             exchange: ExchangeGate::new(runtime.clone()),
             orders: NodeOrders::new(cluster.clone()),
-            waiting_queries: WaitingQueries::new(partitions.clone(), Arc::clone(&lines)),
-            event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopped.clone()),
-            message_client: MessageClient::new(
-                partitions.clone(),
-                entities.clone(),
-                Arc::clone(&message_sender),
-            ),
+            entity_parts: EntityParts::new(&entity_kinds, &cluster, &partitions, &message_sender, &stopped),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
-            consistent_snapshots: ConsistentSnapshots::new(partitions.clone(), has_kinds),
-            restored_messages: RestoredMessages::new(partitions.clone(), entities.clone()),
+            backup_parts: BackupParts::new(&partitions, has_kinds, &entity_kinds),
             restores: Restores::new(partitions.clone()),
-            loads: Loads::new(cluster.clone(), entities.entity_kinds().clone()),
+            loads: Loads::new(cluster.clone(), entity_kinds.clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             margins: Margins::new(cluster.clone()),
-            index_client: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             load_surveys: LoadSurveys::new(cluster.clone()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
             declarations: Declarations::new(cluster.clone(), config.release.clone(), declared),
@@ -170,7 +152,7 @@ impl Node {
             set_aside: SetAsideData::new(cluster.clone()),
             tops: Tops::new(cluster.clone()),
             trees: Trees::new(cluster.clone(), Arc::clone(&names)),
-            restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
+            restarts: Restarts::new(cluster.clone(), partitions.clone(), entity_kinds.clone()),
             config,
             runtime,
             cluster,
@@ -181,8 +163,7 @@ impl Node {
             name_client: names,
             shard_client,
             partition_client: partitions,
-            entity_copies,
-            entity_client: entities,
+            entity_kinds,
             json,
             http_routers,
             message_sender,

@@ -8,9 +8,14 @@
 //!
 //! `one_entity` restores a single entity, and accounts for its messages.
 
+#[cfg(feature = "http")]
 pub(crate) mod consistent_snapshots;
 pub(crate) mod entity_export;
+#[cfg(feature = "http")]
 pub(crate) mod one_entity;
+#[cfg(feature = "http")]
+pub(crate) mod parts;
+#[cfg(feature = "http")]
 pub(crate) mod restored_messages;
 pub(crate) mod restores;
 pub(crate) mod worker_state;

@@ -8,6 +8,7 @@
 //! 4. When the previous node stops, `stop_report` logs what it has dropped.
 //! 5. Afterwards, `removed_kinds` lets an operator delete the data of the kinds that the new version no longer has.
 
+#[cfg(feature = "entities")]
 pub(crate) mod changed_methods;
 mod generated_cookies;
 mod read_only_workers;

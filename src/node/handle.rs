@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+#[cfg(feature = "http")]
 use axum::Router;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -18,8 +19,10 @@ use tumen_core::cluster::deploys::programs::PartitionKind;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{NodeBoot, NodeName};
 
+#[cfg(feature = "http")]
 use super::backup::consistent_snapshots::ConsistentSnapshots;
-use super::backup::entity_export::EntityCopies;
+#[cfg(feature = "http")]
+use super::backup::restored_messages::RestoredMessages;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
 use super::children::declarations::Declarations;
@@ -32,10 +35,14 @@ use super::configuration::cluster_wide::ConfigClient;
 use super::deploys::readiness::Readiness;
 use super::deploys::removed_workers::RemovedWorkers;
 use super::deploys::stop_report::{self, Dropped};
+#[cfg(feature = "entities")]
 use super::entities::entity_events::EventRequests;
+#[cfg(feature = "entities")]
 use super::entities::entity_records::EntityClient;
+#[cfg(feature = "entities")]
 use super::entities::index_client::IndexClient;
 use super::entities::purge::Purges;
+#[cfg(feature = "entities")]
 use super::entities::waiting_queries::WaitingQueries;
 use super::health::events::EventLog;
 use super::health::load::Loads;
@@ -44,7 +51,9 @@ use super::health::node_views::Views;
 use super::health::round_trips::RoundTrips;
 use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
+#[cfg(feature = "entities")]
 use super::messages::client::MessageClient;
+use super::optional::{BackupParts, EntityParts};
 use super::placement::draining::NodeOrders;
 use super::placement::load_survey::LoadSurveys;
 use super::recovery::set_aside::SetAsideData;
@@ -57,9 +66,9 @@ use super::workers::calls::WorkerClient;
 use super::workers::message_names::MessageSender;
 use super::workers::partition_client::PartitionClient;
 use crate::config::Config;
+use crate::entity_kinds::OwnKinds;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
-use crate::node::backup::restored_messages::RestoredMessages;
 use crate::timers::log::ScheduleLog;
 
 /// Minimum time that in-flight HTTP requests have to finish, regardless of how long the node took to hand over.
@@ -111,22 +120,17 @@ pub(super) struct Inner {
     pub(super) set_aside: SetAsideData,
     pub(super) purges: Purges,
     pub(super) removed_workers: RemovedWorkers,
-    pub(super) index_client: IndexClient,
     pub(super) round_trips: Arc<RoundTrips>,
     pub(super) worker_client: WorkerClient,
     pub(super) name_client: Arc<NameClient>,
     pub(super) shard_client: Arc<ShardClient>,
     pub(super) exchange: ExchangeGate,
     pub(super) partition_client: PartitionClient,
-    pub(super) entity_copies: EntityCopies,
-    pub(super) entity_client: EntityClient,
-    pub(super) event_requests: EventRequests,
-    pub(super) waiting_queries: WaitingQueries,
-    pub(super) message_client: MessageClient,
+    pub(super) entity_kinds: OwnKinds,
+    pub(super) entity_parts: EntityParts,
     pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
-    pub(super) consistent_snapshots: ConsistentSnapshots,
-    pub(super) restored_messages: RestoredMessages,
+    pub(super) backup_parts: BackupParts,
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
@@ -154,10 +158,11 @@ pub(super) struct Inner {
 /// Creates routers for a running node, under the application's rules for clients. The module `http` implements it.
 pub(crate) trait HttpRouters: Any + Send + Sync {
     /// Returns tumen's routes, for a server of the application.
+    #[cfg(feature = "http")]
     fn for_own_server(self: Arc<Self>, node: &Node) -> Router;
 
     /// Returns the routes that the node's port would have.
-    #[cfg(feature = "testing")]
+    #[cfg(all(feature = "http", feature = "testing"))]
     fn without_port(self: Arc<Self>, node: &Node) -> Router;
 }
 
@@ -237,10 +242,6 @@ impl Node {
         &self.inner.removed_workers
     }
 
-    pub(crate) fn index_client(&self) -> &IndexClient {
-        &self.inner.index_client
-    }
-
     #[inline]
     pub(crate) fn round_trips(&self) -> &RoundTrips {
         &self.inner.round_trips
@@ -266,42 +267,17 @@ impl Node {
         &self.inner.partition_client
     }
 
-    #[inline]
-    pub(crate) fn entity_copies(&self) -> &EntityCopies {
-        &self.inner.entity_copies
+    pub(crate) fn entity_kinds(&self) -> &OwnKinds {
+        &self.inner.entity_kinds
     }
 
-    #[inline]
-    pub(crate) fn entity_client(&self) -> &EntityClient {
-        &self.inner.entity_client
-    }
-
-    #[inline]
-    pub(crate) fn event_requests(&self) -> &EventRequests {
-        &self.inner.event_requests
-    }
-
-    pub(crate) fn waiting_queries(&self) -> &WaitingQueries {
-        &self.inner.waiting_queries
-    }
-
-    #[inline]
-    pub(crate) fn message_client(&self) -> &MessageClient {
-        &self.inner.message_client
+    pub(crate) fn entity_parts(&self) -> &EntityParts {
+        &self.inner.entity_parts
     }
 
     #[inline]
     pub(crate) fn backups(&self) -> &Backups {
         &self.inner.backups
-    }
-
-    #[inline]
-    pub(crate) fn consistent_snapshots(&self) -> &ConsistentSnapshots {
-        &self.inner.consistent_snapshots
-    }
-
-    pub(crate) fn restored_messages(&self) -> &RestoredMessages {
-        &self.inner.restored_messages
     }
 
     #[inline]
@@ -322,17 +298,8 @@ impl Node {
         &self.inner.json
     }
 
-    pub(crate) fn http_routers(&self) -> Arc<dyn HttpRouters> {
-        Arc::clone(&self.inner.http_routers)
-    }
-
     pub(crate) fn sockets(&self) -> &Sockets {
         &self.inner.sockets
-    }
-
-    /// Keeps the HTTP server, so that it stops with the node. A node has at most one.
-    pub(crate) fn keep_server(&self, server: Server) {
-        drop(self.inner.http.set(server));
     }
 
     /// Returns the token that is cancelled when the node begins to hand over its work.
@@ -360,6 +327,53 @@ impl Node {
 
     pub(crate) fn names(&self) -> &Names {
         self.runtime().names()
+    }
+}
+
+#[cfg(feature = "entities")]
+impl Node {
+    #[inline]
+    pub(crate) fn entity_client(&self) -> &EntityClient {
+        &self.inner.entity_parts.client
+    }
+
+    #[inline]
+    pub(crate) fn event_requests(&self) -> &EventRequests {
+        &self.inner.entity_parts.events
+    }
+
+    pub(crate) fn waiting_queries(&self) -> &WaitingQueries {
+        &self.inner.entity_parts.waiting_queries
+    }
+
+    #[inline]
+    pub(crate) fn message_client(&self) -> &MessageClient {
+        &self.inner.entity_parts.messages
+    }
+
+    pub(crate) fn index_client(&self) -> &IndexClient {
+        &self.inner.entity_parts.indexes
+    }
+}
+
+#[cfg(feature = "http")]
+impl Node {
+    #[inline]
+    pub(crate) fn consistent_snapshots(&self) -> &ConsistentSnapshots {
+        &self.inner.backup_parts.consistent_snapshots
+    }
+
+    pub(crate) fn restored_messages(&self) -> &RestoredMessages {
+        &self.inner.backup_parts.restored_messages
+    }
+
+    pub(crate) fn http_routers(&self) -> Arc<dyn HttpRouters> {
+        Arc::clone(&self.inner.http_routers)
+    }
+
+    /// Keeps the HTTP server, so that it stops with the node. A node has at most one.
+    pub(crate) fn keep_server(&self, server: Server) {
+        drop(self.inner.http.set(server));
     }
 }
 

@@ -7,6 +7,7 @@
 
 pub(crate) mod cluster_client;
 pub(crate) mod cluster_view;
+#[cfg(feature = "http")]
 pub(crate) mod http_discovery;
 pub(crate) mod peer_query;
 pub(crate) mod peer_query_handler;

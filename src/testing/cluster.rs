@@ -1,6 +1,7 @@
 //! A simulated cluster: its start, its nodes, and the record of a run. The modules add the faults.
 
 mod exploration;
+#[cfg(feature = "entities")]
 mod indexes;
 mod injection;
 mod network;
@@ -416,6 +417,7 @@ impl TestCluster {
     /// assert_eq!(cluster.http_routes(0).oneshot(request).await?.status(), 200);
     /// # Ok(()) }
     /// ```
+    #[cfg(feature = "http")]
     pub fn http_routes(&self, number: usize) -> axum::Router {
         let node = self.node(number);
         node.http_routers().without_port(&node)

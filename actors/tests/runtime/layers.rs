@@ -21,7 +21,7 @@ const ACTORS_ORDER: &str = "task striped actor_port maintenance_timer log_limit 
                             usage supervision transport cluster alarm tasks streams calls replication partitions entities names topics node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
-                         methods timers logs health reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
+                         methods timers entity_kinds logs health reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing prelude __private __cli";
 
 const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches projections effects backup";
@@ -39,7 +39,7 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
     ("core/names", "queue"),
     ("actors/node", "assembly lifecycle parts runtime stopping supervision"),
     ("actors/names", "failure"),
-    ("src/node", "api application assembly hand_written handle resources server sockets"),
+    ("src/node", "api application assembly hand_written handle optional resources server sockets"),
     ("src/http", "app openapi operations requests routes server shapes testing"),
     (
         "cli/src/commands",

@@ -146,11 +146,7 @@ impl Target<'_> {
     /// deploy.
     fn check_entity(&self, part: &[u8]) -> Result<()> {
         let Some(ExportPart::Record(record)) = ExportPart::decode(part) else { return Ok(()) };
-        let Ok(kind) = self.node.entity_client().entity_kinds().get(record.kind_and_key().0) else {
-            return Ok(());
-        };
-        let checked =
-            catch_unwind(AssertUnwindSafe(|| kind.code.check(&record).map_err(|err| err.to_string())));
+        let checked = catch_unwind(AssertUnwindSafe(|| self.node.entity_kinds().check(&record)));
         checked.unwrap_or_else(|_| Err("reading it panicked".to_owned())).map_err(|err| {
             Error::rejected(format!("this program cannot read the entity {:?}: {err}", record.id()))
         })

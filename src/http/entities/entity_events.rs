@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
@@ -21,28 +21,11 @@ use crate::http::health::events::event_stream;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::query;
 use crate::http::routes::wrong_method;
-use crate::http::server::connection_slots::ShareUsedUp;
-use crate::http::server::listener::Limits;
-use crate::http::shapes::ErrorBody;
 use crate::http::workers::calls::segment;
-use crate::node::Node;
+use crate::http::workers::watchers::{failed, too_many_watchers};
 
 /// Time after which a browser connects again.
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
-
-/// Maximum number of streams: five eighths of the connections, so that connections remain for other requests.
-pub(crate) fn watchers_max(node: &Node) -> usize {
-    Limits::of(node).connections_allowed() * 5 / 8
-}
-
-pub(crate) fn too_many_watchers(app: &AppState) -> Response {
-    let message = format!(
-        "this node has reached its limit of {} watchers and streams; use another node, or retry later",
-        watchers_max(&app.node)
-    );
-    let rejection = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
-    (axum::Extension(ShareUsedUp), rejection).into_response()
-}
 
 /// Adds the header with the id from which a client can watch what it has just read.
 pub(crate) fn with_event_id(mut response: Response, id: Option<EventId>) -> Response {
@@ -108,13 +91,4 @@ pub(crate) async fn watch(
         stream::iter([Event::default().retry(RECONNECT_AFTER)]).chain(events).map(Ok::<_, Infallible>);
     let events = events.take_until(app.stopping.cancelled_owned());
     Ok(event_stream(events))
-}
-
-/// Returns a stream that has only an error. A browser connects again after it.
-pub(crate) fn connect_again(code: &str, message: String) -> Response {
-    event_stream(stream::iter([Ok(failed(code, message))]))
-}
-
-fn failed(code: &str, message: String) -> Event {
-    Event::default().event("failed").data(json!(ErrorBody::unchanged(code, message)).to_string())
 }

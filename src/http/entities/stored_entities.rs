@@ -34,7 +34,7 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     let partition = app.node.partition_for_key(key).ok();
 
     // Collections that are too large to read in one go are shown as their handles.
-    let copy = app.node.entity_copies().copy_entity(record.clone(), READ_LEN_MAX).await.ok().flatten();
+    let copy = app.node.entity_client().with_items(record.clone(), READ_LEN_MAX).await.ok().flatten();
     let item_bytes: Option<usize> =
         copy.as_ref().map(|copy| copy.items.values().flatten().map(|item| item.as_bytes().len()).sum());
 
@@ -51,7 +51,7 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "reminders": reminders,
         "effects": app.node.admin().effects(Some(record.id()), "", EFFECTS_SHOWN).await.ok(),
     });
-    match copy.map_or_else(|| untyped::to_json(record.state()), untyped::with_items) {
+    match copy.map_or_else(|| untyped::to_json(record.state()), untyped::items::with_items) {
         Ok(state) => shown["state"] = state,
         Err(_) => shown["bytes"] = record.state().into(),
     }

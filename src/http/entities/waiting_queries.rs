@@ -8,12 +8,12 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tumen_core::encoding::{self, Encoding};
 
-use super::entity_events::too_many_watchers;
 use crate::error::Error;
 use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::server::measuring::Waited;
 use crate::http::workers::calls::{json_response, respond};
+use crate::http::workers::watchers::too_many_watchers;
 use crate::json::JsonRoute;
 
 pub(crate) async fn answer(

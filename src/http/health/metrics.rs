@@ -6,9 +6,12 @@
 
 mod actors;
 mod backup;
+#[cfg(feature = "entities")]
+mod entities;
 mod jobs;
 mod margin;
 mod page;
+#[cfg(feature = "entities")]
 mod projections;
 mod shards;
 mod storage;
@@ -16,13 +19,11 @@ mod streams;
 mod work;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use tumen_actors::calls::call_durations::BUCKET_BOUNDS_US;
-use tumen_actors::entities::{EffectKind, EntityCounters};
 use tumen_actors::partitions::promotions;
 use tumen_actors::platform;
 use tumen_actors::replication::phases::{self, MODES, ReplicationStats};
@@ -35,7 +36,11 @@ use tumen_core::cluster::membership::member::{self, Member};
 use tumen_core::partitions::request_stats::Reason;
 use tumen_core::sorting::CollectOrdered;
 
+#[cfg(feature = "entities")]
+use self::entities::put as put_entities;
 use self::page::{Kind, Page, Seconds};
+#[cfg(feature = "entities")]
+use self::projections::put as put_projections;
 use crate::http::app::AppState;
 use crate::http::shapes::NodeStorage;
 use crate::node::health::cluster_health::two_clusters;
@@ -65,7 +70,7 @@ fn page(app: &AppState) -> String {
     put_exchange(&mut page, node);
     put_entities(&mut page, node);
     put_backlogs(&mut page, node);
-    projections::put(&mut page, node);
+    put_projections(&mut page, node);
     actors::put(&mut page, node);
     let jobs = node.admin().jobs();
     work::put(&mut page, node, &jobs);
@@ -160,62 +165,14 @@ fn put_process(page: &mut Page, node: &Node) {
     }
 }
 
-fn put_entities(page: &mut Page, node: &Node) {
-    let kinds = &node.entity_client().entity_kinds().all;
-    if kinds.is_empty() {
-        return;
-    }
-    let mut put = |name, metric_kind, help, read: fn(&EntityCounters) -> u64| {
-        page.family(name, metric_kind, help);
-        kinds.iter().for_each(|kind| page.sample(&[("kind", kind.name)], read(&kind.counters)));
-    };
+#[cfg(not(feature = "entities"))]
+const fn put_entities(_: &mut Page, _: &Node) {}
 
-    let help = "Stored entities in the partitions that this node leads.";
-    put("tumen_entities", Kind::Gauge, help, |of| of.stored.load(Relaxed).unsigned_abs());
-    let help = "Stored entities in these partitions that this program can't read.";
-    put("tumen_entities_unreadable", Kind::Gauge, help, |of| of.unreadable.load(Relaxed));
-    let help = "Entities that are objects in this node's memory.";
-    put("tumen_entities_active", Kind::Gauge, help, |of| of.active.load(Relaxed).unsigned_abs());
-    let help = "Entities that this node has loaded or created.";
-    put("tumen_entity_activations_total", Kind::Counter, help, |of| of.activations.load(Relaxed));
-
-    let help = "Calls that handlers of entities have received, without queries.";
-    put("tumen_entity_calls_total", Kind::Counter, help, |of| of.calls.load(Relaxed));
-    let help = "Reminders that have fired, including retries.";
-    put("tumen_entity_reminders_total", Kind::Counter, help, |of| of.reminders.load(Relaxed));
-    let help = "Handlers of entities that returned an error, panicked or were cancelled.";
-    put("tumen_entity_failures_total", Kind::Counter, help, |of| of.failures.load(Relaxed));
-
-    let help = "Sent messages that entities of this kind have taken or rejected.";
-    put("tumen_messages_delivered_total", Kind::Counter, help, |of| of.delivered.load(Relaxed));
-    let help = "Sent messages that entities of this kind have rejected.";
-    put("tumen_messages_rejected_total", Kind::Counter, help, |of| of.rejected.load(Relaxed));
-    let help = "Events that entities have emitted.";
-    put("tumen_entity_events_total", Kind::Counter, help, |of| of.events.load(Relaxed));
-
-    put_effects(
-        page,
-        &kinds.iter().flat_map(|kind| &kind.effects).map(|effect| &**effect).collect::<Vec<_>>(),
-    );
-}
-
-fn put_effects(page: &mut Page, effects: &[&EffectKind]) {
-    if effects.is_empty() {
-        return;
-    }
-    let mut put = |name, metric_kind, help, read: fn(&EffectKind) -> u64| {
-        page.family(name, metric_kind, help);
-        effects.iter().for_each(|effect| page.sample(&[("effect", effect.name)], read(effect)));
-    };
-    put("tumen_effects_running", Kind::Gauge, "Effects that this node runs.", |of| to_u64(of.running()));
-    let help = "Attempts of effects that this node has begun.";
-    put("tumen_effect_attempts_total", Kind::Counter, help, |of| of.attempts.load(Relaxed));
-    let help = "Effects that have ended with a rejection or a final failure.";
-    put("tumen_effect_failures_total", Kind::Counter, help, |of| of.failures.load(Relaxed));
-}
+#[cfg(not(feature = "entities"))]
+const fn put_projections(_: &mut Page, _: &Node) {}
 
 fn put_backlogs(page: &mut Page, node: &Node) {
-    let backlog = node.entity_client().entity_kinds().per_node.backlogs.total();
+    let backlog = node.entity_kinds().backlog();
     let help = "Sent messages that wait in the partitions that this node leads.";
     page.gauge("tumen_messages_waiting", help, backlog.waiting);
     page.gauge("tumen_messages_waiting_bytes", "Length of these messages.", backlog.waiting_len);

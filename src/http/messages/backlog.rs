@@ -6,8 +6,6 @@ use axum::http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use tumen_core::cluster::backup::restore::Note;
-
 use crate::http::app::AppState;
 use crate::http::registry::names::{LIMIT, LIMIT_MAX};
 use crate::http::requests::error_response::ErrorResponse;
@@ -72,33 +70,6 @@ pub(crate) async fn effects(State(app): State<AppState>, uri: Uri) -> Result<Jso
 
 pub(crate) async fn projections(State(app): State<AppState>) -> Result<Json<Value>, ErrorResponse> {
     Ok(Json(json!({ "projections": app.node.admin().projections().await? })))
-}
-
-pub(crate) async fn held(State(app): State<AppState>) -> Json<Value> {
-    let restores = app.node.restores();
-    Json(json!({
-        "held": app.node.admin().are_effects_held(),
-        "all": restores.note(Note::WorkHeld).is_some(),
-        "projections_released": restores.note(Note::ProjectionsReleased).is_some(),
-    }))
-}
-
-pub(crate) async fn hold(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    if query::flag(&uri, "all")? {
-        app.node.admin().hold_all_work().await?;
-    } else {
-        app.node.admin().hold_effects().await?;
-    }
-    Ok(StatusCode::NO_CONTENT)
-}
-
-pub(crate) async fn release(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    if query::flag(&uri, "projections")? {
-        app.node.admin().release_projections().await?;
-    } else {
-        app.node.admin().release_effects().await?;
-    }
-    Ok(StatusCode::NO_CONTENT)
 }
 
 pub(crate) async fn retry(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {

@@ -18,6 +18,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, HandlerKind, Role, Supervision};
 
 use crate::error::{Error, Result};
+#[cfg(feature = "entities")]
 use crate::http::entities::indexes;
 use crate::http::workers::calls::{segment, sending_delay};
 use crate::json::{JsonRoute, Receiver};
@@ -398,6 +399,7 @@ impl Target {
         })
     }
 
+    #[cfg(feature = "entities")]
     fn of_lookup(uri: &Uri, node: &Node) -> Option<Self> {
         let kind = segment(uri, 1).ok()?;
         let name = segment(uri, 2).ok()?;
@@ -415,6 +417,11 @@ impl Target {
             lookup,
             is_stream: false,
         })
+    }
+
+    #[cfg(not(feature = "entities"))]
+    const fn of_lookup(_: &Uri, _: &Node) -> Option<Self> {
+        None
     }
 }
 

@@ -32,6 +32,7 @@
 //! within a limit.
 
 mod browsers;
+#[cfg(feature = "entities")]
 mod found_entities;
 #[cfg(feature = "ws")]
 mod socket_login;
@@ -55,7 +56,6 @@ use subtle::ConstantTimeEq;
 use tumen_actors::log_limit::LogLimit;
 
 pub(crate) use self::browsers::cors;
-pub(crate) use self::found_entities::AdmittedByHook;
 #[cfg(feature = "ws")]
 pub(crate) use self::socket_login::SocketLogin;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
@@ -89,6 +89,14 @@ const FORWARDING_HEADERS: [&str; 8] = [
 
 /// Interval between two log lines about rejected requests of one client.
 const LOGGED_EVERY: Duration = Duration::from_secs(10);
+
+/// Marks a lookup that the hook has admitted. Its client may know only the entities that it finds.
+#[derive(Clone)]
+#[cfg_attr(not(feature = "entities"), expect(dead_code, reason = "only entities have indexes"))]
+pub(crate) struct AdmittedByHook {
+    guard: Guard,
+    lookup: super::access::Access,
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Guard {

@@ -15,6 +15,10 @@ pub(crate) struct HttpOptions {
 impl HttpOptions {
     pub(crate) const NONE: Self = Self { own_routes: OwnRoutes::NONE, access: AccessRules::NONE };
 
+    pub(crate) fn has_own_routes(&self) -> bool {
+        !self.own_routes.is_empty()
+    }
+
     /// Rejects an invalid origin, and a route that takes one of tumen's paths.
     pub(crate) async fn check(&self) -> Result<()> {
         self.access.check()?;

@@ -6,32 +6,30 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{HeaderValue, StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderValue, Uri};
+use axum::response::Response;
+use bytes::Bytes;
 use serde::Deserialize;
-use tumen_actors::partitions::router::Target;
+use tokio::sync::OwnedSemaphorePermit;
+use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::handlers::condition::Condition;
-use tumen_core::entities::messages::requests::Posted;
-use tumen_core::entities::requests::{CALL, Envelope, QUERY};
-use tumen_core::entities::watches::events::{EventId, QUERY_FOR_WATCH};
-use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
+use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use super::kv;
 use super::streams::{StreamSlot, opening_for, respond_to_reconnect};
-use crate::entity::check_understood;
+use super::watchers::too_many_watchers;
 use crate::error::Error;
 use crate::http::app::AppState;
 use crate::http::children::child_messages;
-use crate::http::entities::entity_events::{too_many_watchers, with_event_id};
-use crate::http::entities::waiting_queries;
+use crate::http::entities;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::query;
 use crate::http::security::role::MayChange;
 use crate::json::{JsonRoute, Receiver};
-use crate::message::check_key;
-use crate::node::{Payload, call_instead, is_unknown_type, with_message_name};
+use crate::message::{KeyedContent, check_key};
+use crate::node::{Payload, with_message_name};
 use crate::text;
 
 pub(crate) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
@@ -39,6 +37,7 @@ pub(crate) async fn call(State(app): State<AppState>, request: Request) -> Resul
 }
 
 /// The condition is part of the path, because a node that knows no conditions would ignore a parameter or a header.
+#[cfg(feature = "entities")]
 pub(crate) async fn call_if_exists(
     State(app): State<AppState>,
     request: Request,
@@ -105,88 +104,74 @@ async fn answer_on(
     }
     let message = app.node.message_sender().message_id(route.message_name, encoding);
 
-    if let Some(delay) = delay {
-        app.node.entity_client().check_entity(route.kind, &key)?;
-        let to = &format!("{}/{key}", route.kind);
-        let mut marked = Vec::new();
-        condition.write(&mut marked);
-        marked.extend_from_slice(&body);
-        app.node
-            .message_client()
-            .post(&Posted { to, message, name: route.message_name, delay, body: &marked }, keyed, options)
-            .await?;
-        return Ok(StatusCode::ACCEPTED.into_response());
-    }
-
-    let (message, body) = if route.receiver == Receiver::Worker {
-        check_key(key.as_bytes())?;
-        (message, body)
-    } else {
-        app.node.entity_client().check_entity(route.kind, &key)?;
-        let mut envelope = Vec::with_capacity(Envelope::head_len(route.kind, &key) + body.len());
-        Envelope::begin(route.kind, &key, message, &mut envelope);
-        condition.write(&mut envelope);
-        envelope.extend_from_slice(&body);
-        (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())
+    let call = Call {
+        route,
+        key: &key,
+        message,
+        body,
+        keyed,
+        options,
+        stream,
+        permit,
+        condition,
+        delay,
+        may_change,
     };
-
-    let key = key.as_bytes();
-    if route.waits {
-        // The primary limits the memory of waits, and other requests need this capacity for their bodies.
-        drop(permit);
-        return Ok(Box::pin(waiting_queries::answer(app, route, key, body, options.within)).await);
+    if route.receiver == Receiver::Worker {
+        call_worker(app, call).await
+    } else {
+        entities::call(app, call).await
     }
+}
 
+/// A request for a worker or an entity, whose message has been read.
+#[cfg_attr(not(feature = "entities"), expect(dead_code, reason = "the last fields concern only entities"))]
+pub(crate) struct Call<'a> {
+    pub(crate) route: &'a JsonRoute,
+    pub(crate) key: &'a str,
+    pub(crate) message: MessageId,
+    /// The message in [`Encoding::Named`].
+    pub(crate) body: Bytes,
+    pub(crate) keyed: Option<Box<KeyedContent>>,
+    pub(crate) options: CallOptions,
+    pub(crate) stream: Option<StreamSlot>,
+    /// The memory of the request's body.
+    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) condition: Condition,
+    /// See [`sending_delay`].
+    pub(crate) delay: Option<Duration>,
+    /// True if the client may change state.
+    pub(crate) may_change: bool,
+}
+
+async fn call_worker(app: &AppState, call: Call<'_>) -> Result<Response, ErrorResponse> {
+    let Call { route, key, message, body, mut keyed, mut options, stream, permit: _permit, .. } = call;
     let node = &app.node;
-    node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
-    let target = if route.receiver == Receiver::Worker { Target::SentKey(key) } else { Target::Key(key) };
+    let key = key.as_bytes();
+    check_key(key)?;
+    let partition = || node.partition_client().partition_of(key);
+    node.partition_client().check_served(partition)?;
 
-    let query = (message == QUERY && may_change).then(|| body.clone());
-    let call_options = options;
-    // Some clients send a key with every POST. A query needs it only if it is repeated as a call.
-    let unused_key = if route.is_query { keyed.take() } else { None };
+    // Some clients send a key with every POST.
     if route.is_query {
+        keyed = None;
         options.idempotency_key = None;
     }
 
-    let mut last_event = None;
-    let (mut reply, encoding) = match keyed {
-        None if message == QUERY && node.json().events.contains_key(route.kind) => {
-            let router = node.runtime().router();
-            let mut reply = router.call(key, QUERY_FOR_WATCH, body.clone(), options).await;
-            last_event = reply.as_mut().ok().and_then(EventId::take_from);
-            if reply.as_ref().is_err_and(is_unknown_type) {
-                // The primary may have an older version, which has no events.
-                reply = router.call(key, QUERY, body, options).await;
-            }
-            (reply, encoding)
-        }
+    let target = Target::SentKey(key);
+    let encoding = Encoding::Named;
+    let (reply, encoding) = match keyed {
         None => (node.runtime().router().call_target(target, message, body, options, None).await, encoding),
         Some(keyed) => {
-            node.message_sender()
-                .call_keyed(target, Payload { id: message, body, encoding }, keyed, options, None)
-                .await
+            let payload = Payload { id: message, body, encoding };
+            node.message_sender().call_keyed(target, payload, keyed, options, None).await
         }
     };
-    if let Some(query) = query
-        && reply.as_ref().is_err_and(is_unknown_type)
-    {
-        reply = call_instead(node, query, unused_key, call_options, None).await.unwrap_or(reply);
-    }
+    node.partition_client().check_cause(&reply, partition)?;
 
-    check_understood(condition, &reply)?;
-    node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
-    let response = respond(route, reply, encoding, stream);
-    Ok(with_event_id(response.map_err(|error| error.rejected_by(|| receiver(app, route, key)))?, last_event))
-}
-
-/// Names the worker or entity to which a call goes.
-fn receiver(app: &AppState, route: &JsonRoute, key: &[u8]) -> ActorName {
-    if route.receiver != Receiver::Worker {
-        return ActorName::new(Role::Entity, route.kind, String::from_utf8_lossy(key));
-    }
-    let partition = app.node.partition_client().partition_of(key);
-    ActorName::new(Role::Worker, route.kind, partition.map(|it| it.to_string()).unwrap_or_default())
+    let worker =
+        || ActorName::new(Role::Worker, route.kind, partition().map(|it| it.to_string()).unwrap_or_default());
+    respond(route, reply, encoding, stream).map_err(|error| error.rejected_by(worker))
 }
 
 pub(crate) fn respond(

@@ -102,7 +102,7 @@ impl Admin<'_> {
 
     /// A kind that a deploy has removed can still be turned on again.
     fn knows_kind(self, kind: &str) -> bool {
-        self.node.entity_client().entity_kinds().get(kind).is_ok()
+        self.node.entity_kinds().names().any(|own| own == kind)
             || self.node.runtime().router().has_worker_kind(kind)
             || self.node.names().child_kinds().iter().any(|own| own.as_str() == kind)
             || self.limits().shedding_off_for.iter().any(|off| off == kind)

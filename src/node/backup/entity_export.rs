@@ -6,9 +6,12 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::{Cursor, Export, ExportPage, ExportPart, decode_gap};
 use tumen_core::entities::requests::EXPORT;
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
+#[cfg(feature = "entities")]
 use tumen_core::table::collections;
 
+#[cfg(feature = "entities")]
 use crate::collections::binding::CopiedItems;
+#[cfg(feature = "entities")]
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
 use crate::message::backup::{Part, Parts};
@@ -33,6 +36,7 @@ impl EntityCopies {
     ///
     /// # Errors
     /// As a query, or the items have more than `len_max` bytes.
+    #[cfg(feature = "entities")]
     pub(crate) async fn copy_entity(
         &self,
         record: EntityRecord,
@@ -128,6 +132,7 @@ pub(crate) fn read_part(bytes: &[u8]) -> Result<ExportPart<'_>> {
     ExportPart::decode(bytes).ok_or_else(|| Error::runtime_rejection(UNREADABLE))
 }
 
+#[cfg(feature = "entities")]
 pub(crate) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
     EntityRecord::decode(bytes).ok_or_else(|| Error::runtime_rejection(UNREADABLE))
 }

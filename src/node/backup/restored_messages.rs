@@ -7,26 +7,28 @@ use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::messages::requests::{BACKLOG, Backlog, DROP_ALL};
 use tumen_core::{Kind, PartitionId};
 
+use crate::entity_kinds::OwnKinds;
 use crate::error::{Error, Result};
 use crate::message::decode;
-use crate::node::entities::entity_records::EntityClient;
-use crate::node::messages::client::CONCURRENCY;
 use crate::node::workers::partition_client::PartitionClient;
+
+/// Number of partitions to which requests are sent concurrently.
+const CONCURRENCY: usize = 64;
 
 /// The part of a node that handles these messages.
 pub(crate) struct RestoredMessages {
     partitions: PartitionClient,
-    entities: EntityClient,
+    can_have_messages: bool,
 }
 
 impl RestoredMessages {
-    pub(crate) const fn new(partitions: PartitionClient, entities: EntityClient) -> Self {
-        Self { partitions, entities }
+    pub(crate) fn new(partitions: PartitionClient, kinds: &OwnKinds) -> Self {
+        Self { partitions, can_have_messages: kinds.names().next().is_some() }
     }
 
     /// The backlogs of these partitions. Empty if the cluster can have no messages.
     pub(crate) async fn backlogs_when_served(&self, partitions: &[PartitionId]) -> Result<Vec<Backlog>> {
-        if !self.can_have_messages() {
+        if !self.can_have_messages {
             return Ok(Vec::new());
         }
         let backlog = |partition| async move {
@@ -37,13 +39,9 @@ impl RestoredMessages {
         stream::iter(partitions.to_vec()).map(backlog).buffered(CONCURRENCY).try_collect().await
     }
 
-    fn can_have_messages(&self) -> bool {
-        !self.entities.entity_kinds().all.is_empty()
-    }
-
     /// Drops the waiting, delayed and dead messages of these partitions. Only a restore that is writing its records may do this.
     pub(crate) async fn drop_messages(&self, partitions: Vec<PartitionId>) -> Result<()> {
-        if !self.can_have_messages() {
+        if !self.can_have_messages {
             return Ok(());
         }
         let kind = &Kind::new(WORKER_KIND).map_err(Error::rejected)?;

@@ -16,8 +16,8 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::node::configuration::cluster_settings::ClusterSettings;
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::http_discovery::HttpDiscovery;
 use crate::node::membership::unavailability::check_all_directories;
+use crate::node::optional::HttpDiscovery;
 
 /// Interval between two checks of readiness while a caller waits for it.
 const POLL_EVERY: Duration = Duration::from_millis(20);

@@ -27,7 +27,7 @@ pub(crate) async fn delete(node: &Node, name: &str) -> Result<()> {
 
     for kind in kinds {
         match kind {
-            DataKind::Entity(_) => node.entity_client().delete_undeclared(name).await?,
+            DataKind::Entity(_) => node.entity_parts().delete_undeclared(name).await?,
             DataKind::Worker(_) => node.removed_workers().delete(&snapshot, name).await?,
         }
     }

@@ -74,6 +74,16 @@ impl EntityClient {
         })
     }
 
+    /// See [`EntityCopies::copy_entity`].
+    #[cfg(feature = "http")]
+    pub(crate) async fn with_items(
+        &self,
+        record: EntityRecord,
+        len_max: usize,
+    ) -> Result<Option<EntityCopy>> {
+        self.copies.copy_entity(record, len_max).await
+    }
+
     /// Reads an entity of any kind, also of one that is no longer registered.
     pub(crate) async fn stored_entity(&self, kind: &str, key: &str) -> Result<Option<EntityRecord>> {
         let id = format!("{kind}/{key}");

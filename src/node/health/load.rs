@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tumen_actors::calls::call_durations::Outcome;
-use tumen_actors::entities::EntityKinds;
 use tumen_actors::histogram::BUCKETS;
 use tumen_actors::supervision::WorkTotals;
 use tumen_actors::{platform, task};
 use tumen_core::sorting::SharedSort;
 
+use crate::entity_kinds::OwnKinds;
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::storage::NodeStorage;
@@ -24,11 +24,11 @@ const BUSY_KEYS_MAX: usize = 10;
 /// The part of a node that reports its load, and collects those of the others.
 pub(crate) struct Loads {
     cluster: ClusterClient,
-    entity_kinds: EntityKinds,
+    entity_kinds: OwnKinds,
 }
 
 impl Loads {
-    pub(crate) const fn new(cluster: ClusterClient, entity_kinds: EntityKinds) -> Self {
+    pub(crate) const fn new(cluster: ClusterClient, entity_kinds: OwnKinds) -> Self {
         Self { cluster, entity_kinds }
     }
 
@@ -60,7 +60,7 @@ impl Loads {
         let snapshot = self.cluster.snapshot();
         let receiving = transfers.filter(|handover| handover.to == *self.cluster.own_name());
         let receiving = receiving.filter_map(|handover| Some(snapshot.as_ref()?.name_of(handover.partition)));
-        let backlog = self.entity_kinds.per_node.backlogs.total();
+        let backlog = self.entity_kinds.backlog();
 
         json!({
             "boot": format!("{:x}", self.cluster.runtime().id().boot.0),

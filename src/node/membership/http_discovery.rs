@@ -308,24 +308,6 @@ fn describe_error(err: &ureq::Error) -> String {
     }
 }
 
-/// Combines two searches. If there is only one, returns that one.
-pub(crate) fn combine(
-    one: Option<tumen_actors::node::SeedDiscovery>,
-    other: Option<tumen_actors::node::SeedDiscovery>,
-) -> Option<tumen_actors::node::SeedDiscovery> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(Arc::new(move || {
-            let searches = (one(), other());
-            Box::pin(async move {
-                let (mut found, more) = tokio::join!(searches.0, searches.1);
-                found.extend(more);
-                found
-            })
-        })),
-        (one, other) => one.or(other),
-    }
-}
-
 /// Returns whether both addresses lead to the same port. This machine's own address has several spellings.
 fn is_same_port(one: &Address, other: &Address) -> bool {
     one.port == other.port && (one.host == other.host || (one.is_loopback() && other.is_loopback()))

@@ -42,6 +42,7 @@ const HANDLERS: &[(PeerQuery, Handler)] = &[
         Handler::Spawned(|node, _| to_json(node.purges().begin_here(true))),
     ),
     (PeerQuery::LAST_PURGE, Handler::Spawned(|node, _| to_json(node.purges().own()))),
+    #[cfg(feature = "entities")]
     (PeerQuery::FIND, Handler::Async(find)),
     (PeerQuery::TOP, Handler::Spawned(read_top)),
     (PeerQuery::TREE, Handler::Async(|node, query| Box::pin(node.trees().answer(query)))),
@@ -88,6 +89,7 @@ fn read_work(node: &Node, _: &[u8]) -> Vec<u8> {
     serde_json::to_vec(&node.load_surveys().own()).unwrap_or_default()
 }
 
+#[cfg(feature = "entities")]
 fn find<'a>(node: &'a Node, inquiry: &'a [u8]) -> BoxFuture<'a, Vec<u8>> {
     Box::pin(async move { node.index_client().answer(inquiry).await.unwrap_or_default() })
 }

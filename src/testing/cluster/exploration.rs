@@ -10,6 +10,7 @@ mod cluster;
 mod journal;
 mod node_faults;
 mod saboteur;
+#[cfg(feature = "entities")]
 mod stored_work;
 mod trail;
 

@@ -24,13 +24,12 @@ use tumen_actors::{call_chain, task};
 use super::{AdmittedByHook, Guard, forbidden, is_of_other_origin};
 use crate::error::Error;
 use crate::http::HttpOptions;
-use crate::http::entities::entity_events;
 use crate::http::requests::content;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::security::access::{Access, AccessRules, Target};
 use crate::http::security::audit_layer::ClientIdentity;
 use crate::http::security::role::MayChange;
-use crate::http::workers::streams;
+use crate::http::workers::{streams, watchers};
 use crate::node::Node;
 use crate::node::security::token_role::Role;
 
@@ -168,7 +167,7 @@ pub(super) fn reject(
             let message =
                 format!("the application could not decide whether it allows this request ({code}); retry");
             if is_watch {
-                return entity_events::connect_again("not_ready", message);
+                return watchers::connect_again("not_ready", message);
             }
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", message)
         }

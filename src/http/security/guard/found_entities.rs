@@ -7,23 +7,15 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 
-use super::Guard;
+use super::AdmittedByHook;
 use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
-use crate::http::security::access::Access;
 use crate::index::FoundRow;
 use crate::json::JsonRoute;
 use crate::node::security::token_role::Role;
 
 /// Number of decisions on one page that run concurrently.
 const CONCURRENCY: usize = 64;
-
-/// Marks a lookup that the hook has admitted. Its client may know only the entities that it finds.
-#[derive(Clone)]
-pub(crate) struct AdmittedByHook {
-    pub(super) guard: Guard,
-    pub(super) lookup: Access,
-}
 
 impl AdmittedByHook {
     /// Removes the rows whose query the hook denies, and returns their number. The others get the identities that the

@@ -10,8 +10,8 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, PartitionId};
 
+use crate::entity_kinds::OwnKinds;
 use crate::error::{Error, Result};
-use crate::node::entities::entity_records::EntityClient;
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::partition::Partition;
@@ -86,16 +86,16 @@ impl fmt::Display for ActorId {
 pub(crate) struct Restarts {
     cluster: ClusterClient,
     partitions: PartitionClient,
-    entities: EntityClient,
+    entity_kinds: OwnKinds,
 }
 
 impl Restarts {
     pub(crate) const fn new(
         cluster: ClusterClient,
         partitions: PartitionClient,
-        entities: EntityClient,
+        entity_kinds: OwnKinds,
     ) -> Self {
-        Self { cluster, partitions, entities }
+        Self { cluster, partitions, entity_kinds }
     }
 
     pub(crate) async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
@@ -150,7 +150,7 @@ impl Restarts {
             }
             Target::Entity { kind, name } => {
                 let entity = ActorName::new(Role::Entity, kind, name);
-                let has_kind = self.entities.entity_kinds().all.iter().any(|it| it.name == kind.as_str());
+                let has_kind = self.entity_kinds.names().any(|own| own == kind);
                 let partition = self.partitions.partition_of(name.as_bytes());
                 let is_running =
                     has_kind && partition.is_ok_and(|it| actor_tracker.restart_entity(&entity, it));

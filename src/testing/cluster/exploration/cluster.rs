@@ -1,6 +1,7 @@
 //! The cluster of one seed, as its test sees it: the client, and the beginning and the end of the faults.
 
 use std::any::type_name;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use tumen_lab::network::NetworkConditions;
 
 use super::journal::Journal;
 use super::saboteur::Saboteur;
-use super::stored_work::{EndlessEffects, LISTED_MAX, describe_all};
 use super::{CLIENT, Exploration};
 use crate::node::Node;
 use crate::testing::cluster::{CHECK_EVERY, Operation, SETTLE_WITHIN, TestCluster};
 
 /// The number from which the client's address follows. No other node reaches it.
 const CLIENT_NUMBER: usize = 50_000;
+
+/// The entities that keep starting effects, each with the kind of effect. Later waits ignore these effects.
+type EndlessEffects = parking_lot::Mutex<BTreeSet<(String, String)>>;
 
 /// The cluster for one seed of [`explore`](super::explore). Faults are injected from the test's first line on, so any
 /// call can fail.
@@ -33,6 +36,14 @@ pub struct ExploredCluster {
     phase: watch::Sender<Phase>,
     pub(super) allows_dead_letters: bool,
     pub(super) endless_effects: EndlessEffects,
+}
+
+/// Only entities store work.
+#[cfg(not(feature = "entities"))]
+impl ExploredCluster {
+    async fn wait_for_stored_work(&self) {}
+
+    async fn assert_no_dead_letters(&self) {}
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -158,13 +169,7 @@ impl ExploredCluster {
     pub(super) async fn check_end(&self) {
         self.end_faults().await;
         self.assert_invariants();
-        if self.allows_dead_letters {
-            return;
-        }
-
-        let dead =
-            describe_all(self.any_node().admin().dead_letters("", LISTED_MAX).await, "is a dead letter");
-        assert!(dead.is_empty(), "{dead}If that is intended, use `allow_dead_letters`.");
+        self.assert_no_dead_letters().await;
     }
 
     pub(super) fn phase(&self) -> Phase {

@@ -1,9 +1,7 @@
 //! The wait for sent messages, effects and projections after the end of the faults.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::entities::effects::is_effect;
 
@@ -22,10 +20,7 @@ const STORED_WORK_WITHIN: Duration = Duration::from_secs(600);
 /// An entity that has begun so many effects of one kind since the end of the faults is taken to continue forever.
 const ENDLESS_FROM: u32 = 1000;
 /// Number of messages or effects that a failure lists.
-pub(super) const LISTED_MAX: usize = 5;
-
-/// The entities that keep starting effects, each with the kind of effect. Later waits ignore these effects.
-pub(super) type EndlessEffects = Mutex<BTreeSet<(String, String)>>;
+const LISTED_MAX: usize = 5;
 
 impl ExploredCluster {
     pub(super) async fn wait_for_stored_work(&self) {
@@ -67,6 +62,16 @@ impl ExploredCluster {
                 describe_effects(effects)
             );
         }
+    }
+
+    pub(super) async fn assert_no_dead_letters(&self) {
+        if self.allows_dead_letters {
+            return;
+        }
+
+        let dead =
+            describe_all(self.any_node().admin().dead_letters("", LISTED_MAX).await, "is a dead letter");
+        assert!(dead.is_empty(), "{dead}If that is intended, use `allow_dead_letters`.");
     }
 
     async fn has_only_endless_work(&self, since: Instant) -> Result<bool> {
@@ -113,7 +118,7 @@ fn describe_effects(mut effects: Vec<PendingEffect>) -> String {
 }
 
 /// Returns one line for each message.
-pub(super) fn describe_all(messages: Result<Vec<UndeliveredMessage>>, fate: &str) -> String {
+fn describe_all(messages: Result<Vec<UndeliveredMessage>>, fate: &str) -> String {
     let messages =
         messages.unwrap_or_else(|reason| panic!("the undelivered messages can't be listed: {reason}"));
     let describe = |UndeliveredMessage { name, to, from, error, returned, .. }| match returned {
