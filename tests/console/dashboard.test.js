@@ -395,7 +395,7 @@ test("a restarted node lists no event from before its start", async (t) => {
 });
 
 test("every health reason has advice", () => {
-  const codes = source("core/cluster/health/reason.rs").match(/fn code\(.*?\n {4}}/s)[0].match(/(?<=")\w+(?=")/g);
+  const codes = source("core/cluster/health/reason/facts.rs").replaceAll(/\.with\("\w+"/g, "").match(/(?<=")\w+(?=")/g);
   assert.deepEqual(codes.filter((code) => !source("src/http/health/console/health.js").includes(` ${code}: "`)), []);
 });
 
