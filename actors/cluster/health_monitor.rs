@@ -6,6 +6,9 @@
 //!  a loss ────────┘           (core)     └─▶ each change, once: log, subscribers
 //! ```
 //!
+//! Other components add their reasons with [`Health::report`], each under its own [`Source`]. A check includes the last
+//! reasons of every source.
+//!
 //! The assessment belongs to the node, and not to this actor. After a crash the actor continues from it, and reports no
 //! change twice.
 
@@ -21,20 +24,16 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::field::display;
-use tumen_core::MonotonicTime;
-use tumen_core::cluster::deploys::stored_kinds::DataKinds;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
 use tumen_core::supervision::{FailingWork, ProblemReport};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use crate::clock::Clock;
 use crate::maintenance_timer;
 use crate::task;
 use crate::watch;
-
-/// Health warns once a name directory is this full.
-const DIRECTORY_LOW_PERCENT: u64 = 80;
 
 /// Delay after an event, so that related events are evaluated together.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
@@ -56,20 +55,48 @@ pub struct HealthInputs {
     pub reports: BTreeMap<PartitionId, Told>,
     /// Number of entries that may wait for other replicas.
     pub lag_limit: u64,
-    /// Reasons that other components have found.
-    pub reported: Vec<Reason>,
     /// True if an operator or placement by load has pinned some primaries.
     pub has_pinned_primaries: bool,
 }
 
 /// Returns the node's present information. `None`: the node is stopping, and needs no further checks.
-pub type HealthSource = Arc<dyn Fn() -> Option<HealthInputs> + Send + Sync>;
+pub type ReadInputs = Arc<dyn Fn() -> Option<HealthInputs> + Send + Sync>;
 
 /// Receives each change.
 pub type ChangeListener = Arc<dyn Fn(Change) + Send + Sync>;
 
 /// Time and result of a check.
 pub type CheckResult = (MonotonicTime, Arc<Assessment>);
+
+/// A component that finds health reasons, such as the check of the node's certificate.
+///
+/// Any crate can define a source. A node identifies its sources by their names, so each needs a name of its own.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    name: &'static str,
+    ignores_figures: bool,
+}
+
+impl Source {
+    /// Creates a source that causes a check whenever its reasons change.
+    pub const fn new(name: &'static str) -> Self {
+        Self { name, ignores_figures: false }
+    }
+
+    /// Creates a source whose numbers and texts change all the time. It causes a check only when a reason appears or
+    /// clears, or changes its status.
+    pub const fn ignoring_figures(name: &'static str) -> Self {
+        Self { name, ignores_figures: true }
+    }
+
+    fn has_changed(self, previous: &[Reason], reasons: &[Reason]) -> bool {
+        if !self.ignores_figures {
+            return previous != reasons;
+        }
+        let subject = |reason: &Reason| (reason.code(), reason.status(), reason.node().cloned());
+        previous.iter().map(subject).ne(reasons.iter().map(subject))
+    }
+}
 
 /// The last assessment, shared by all readers. Cheap to clone.
 #[derive(Clone)]
@@ -84,32 +111,10 @@ struct HealthParts {
     monitor: Mutex<Monitor>,
     last: watch::Sender<Option<CheckResult>>,
     check_requested: Notify,
-    /// The partitions that may have lost writes.
-    power_cut: Mutex<Option<Reason>>,
-    /// The kinds that have stored data, and that no member declares.
-    undeclared_data: Mutex<Option<Reason>>,
-    /// Problem of the node's certificate.
-    certificate: Mutex<Option<Reason>>,
-    /// Set while a name directory is nearly full.
-    directory: Mutex<Option<Reason>>,
-    /// Set while the node's HTTP port rejects requests.
-    http: Mutex<Option<Reason>>,
-    /// Set while the calls of some member keep failing.
-    calls: Mutex<Option<Reason>>,
+    /// The last reasons of each source, by its name.
+    sources: Mutex<SortedMap<&'static str, Vec<Reason>>>,
     /// The background work that keeps failing on any member.
     work: Mutex<Vec<FailingWork>>,
-    /// The members whose wall clocks are wrong.
-    clocks: Mutex<Vec<Reason>>,
-    /// What this node knows about its arbiter.
-    arbiter: Mutex<Vec<Reason>>,
-    /// Set while the arbiter pauses this node.
-    pause: Mutex<Option<Reason>>,
-    /// Set while this node waits to join a cluster that has no leader.
-    stranded: Mutex<Option<Reason>>,
-    /// The members' stalled disks.
-    disks: Mutex<Vec<Reason>>,
-    /// The members that are short of disk or memory.
-    shortages: Mutex<Vec<Reason>>,
     /// The reports of the members that have unhealthy actors.
     actors: Mutex<BTreeMap<NodeName, Arc<ProblemReport>>>,
     /// True for a development node that has seen no other member.
@@ -127,32 +132,16 @@ impl Health {
         is_for_development: bool,
         small_size: Option<u32>,
     ) -> Self {
-        let monitor = Mutex::new(Monitor::new(config));
-        let last = watch::Sender::default();
-        let check_requested = Notify::new();
-        let certificate = Mutex::default();
-        let disks = Mutex::default();
         Self {
             shared: Arc::new(HealthParts {
                 me,
                 clock,
                 config,
-                monitor,
-                last,
-                check_requested,
-                power_cut: Mutex::default(),
-                undeclared_data: Mutex::default(),
-                certificate,
-                directory: Mutex::default(),
-                http: Mutex::default(),
-                calls: Mutex::default(),
+                monitor: Mutex::new(Monitor::new(config)),
+                last: watch::Sender::default(),
+                check_requested: Notify::new(),
+                sources: Mutex::default(),
                 work: Mutex::default(),
-                clocks: Mutex::default(),
-                arbiter: Mutex::default(),
-                pause: Mutex::default(),
-                stranded: Mutex::default(),
-                disks,
-                shortages: Mutex::default(),
                 actors: Mutex::default(),
                 is_meant_to_be_alone: AtomicBool::new(is_for_development),
                 small_size,
@@ -181,60 +170,34 @@ impl Health {
         self.shared.check_requested.notify_one();
     }
 
-    /// Sets the partitions that may have lost writes, and requests a check if they have changed.
-    pub fn report_power_cut(&self, partitions: Vec<PartitionId>) {
-        let problem = (!partitions.is_empty()).then_some(Reason::WritesMaybeLost { partitions });
-        let mut present = self.shared.power_cut.lock();
-        if *present != problem {
-            *present = problem;
+    /// Replaces the reasons of a source, and requests a check if the source's rule counts that as a change.
+    pub fn report(&self, source: Source, reasons: impl IntoIterator<Item = Reason>) {
+        if self.replace(source, Vec::from_iter(reasons)) {
             self.request_check();
         }
     }
 
-    /// Sets the kinds that have stored data and that no member declares, and requests a check if they have changed.
-    pub(crate) fn report_undeclared_data(&self, kinds: &DataKinds) {
-        let names: BTreeSet<String> = kinds.iter().map(|kind| kind.name().to_owned()).collect();
-        let problem = (!names.is_empty()).then(|| Reason::KindsUndeclared { kinds: Vec::from_iter(names) });
-        let mut present = self.shared.undeclared_data.lock();
-        if *present != problem {
-            *present = problem;
-            self.request_check();
-        }
+    /// Replaces the reasons of a source without requesting a check. The next check reads them.
+    pub fn record(&self, source: Source, reasons: impl IntoIterator<Item = Reason>) {
+        self.replace(source, Vec::from_iter(reasons));
     }
 
-    /// Sets the problem of the node's certificate, and requests a check if it has changed.
-    pub fn report_certificate(&self, problem: Option<Reason>) {
-        let mut present = self.shared.certificate.lock();
-        if *present != problem {
-            *present = problem;
-            self.request_check();
-        }
+    /// Returns true if the reasons have changed, by the source's rule.
+    fn replace(&self, source: Source, reasons: Vec<Reason>) -> bool {
+        let mut sources = self.shared.sources.lock();
+        let present = sources.entry(source.name).or_default();
+        let previous = std::mem::replace(present, reasons);
+        source.has_changed(&previous, present)
     }
 
-    /// Sets the utilisation of the fullest name directory. The next check reads it.
-    pub fn report_directory_use(&self, ratio: f64) {
-        let percent = (ratio * 100.0) as u64;
-        *self.shared.directory.lock() =
-            (percent >= DIRECTORY_LOW_PERCENT).then_some(Reason::DirectoryLow { percent });
-    }
-
-    /// Sets the problem of the node's HTTP port, and requests a check.
-    pub fn report_http(&self, problem: Option<Reason>) {
-        *self.shared.http.lock() = problem;
-        self.request_check();
-    }
-
-    /// Sets the problem about failing calls, and requests a check if the problem has appeared or cleared.
-    pub fn report_calls(&self, reason: Option<Reason>) {
-        let mut present = self.shared.calls.lock();
-        if present.is_some() != reason.is_some() {
-            self.request_check();
-        }
-        *present = reason;
+    /// Returns the last reasons of a source.
+    pub fn reasons_of(&self, source: Source) -> Vec<Reason> {
+        self.shared.sources.lock().get(source.name).cloned().unwrap_or_default()
     }
 
     /// Sets the background work that keeps failing, and requests a check if the number of entries or keys has changed.
     pub fn report_work(&self, failing: Vec<FailingWork>) {
+        self.record(Source::new("work"), FailingWork::reason(&failing));
         let mut present = self.shared.work.lock();
         if present.iter().map(|it| it.keys.len()).ne(failing.iter().map(|it| it.keys.len())) {
             self.request_check();
@@ -247,64 +210,9 @@ impl Health {
         self.shared.work.lock().clone()
     }
 
-    /// Sets the members whose wall clocks are wrong, and requests a check if the set of members has changed.
-    pub fn report_clocks(&self, reasons: Vec<Reason>) {
-        let mut present = self.shared.clocks.lock();
-        if present.iter().map(Reason::node).ne(reasons.iter().map(Reason::node)) {
-            self.request_check();
-        }
-        *present = reasons;
-    }
-
-    /// Sets the members that are low on disk or memory, and requests a check unless only the figures have changed.
-    pub fn report_shortages(&self, problems: Vec<Reason>) {
-        let mut present = self.shared.shortages.lock();
-        let subject = |reason: &Reason| (reason.code(), reason.status(), reason.node().cloned());
-        let has_changed = present.iter().map(subject).ne(problems.iter().map(subject));
-        *present = problems;
-        if has_changed {
-            self.request_check();
-        }
-    }
-
-    /// Sets the reasons about the arbiter, and requests a check if they have changed.
-    pub fn report_arbiter(&self, reasons: Vec<Reason>) {
-        let mut present = self.shared.arbiter.lock();
-        if *present != reasons {
-            *present = reasons;
-            self.request_check();
-        }
-    }
-
-    /// Sets the reason why the arbiter has paused this node, and requests a check if it has changed.
-    pub fn report_pause(&self, reason: Option<Reason>) {
-        let mut present = self.shared.pause.lock();
-        if *present != reason {
-            *present = reason;
-            self.request_check();
-        }
-    }
-
-    /// Sets whether this node can't join its cluster because that has no leader, and requests a check if this has changed.
-    pub(crate) fn report_stranded(&self, is_stranded: bool) {
-        let reason = is_stranded.then_some(Reason::NoLease);
-        let previous = std::mem::replace(&mut *self.shared.stranded.lock(), reason);
-        if previous.is_some() != is_stranded {
-            self.request_check();
-        }
-    }
-
-    /// Sets the members' stalled disks, and requests a check if they have changed.
-    pub fn report_disks(&self, problems: Vec<Reason>) {
-        let mut present = self.shared.disks.lock();
-        if *present != problems {
-            *present = problems;
-            self.request_check();
-        }
-    }
-
     /// Sets the members' unhealthy actors, and requests a check unless only ages and details have changed.
     pub fn report_actors(&self, reports: BTreeMap<NodeName, Arc<ProblemReport>>) {
+        self.record(Source::new("actors"), reports.iter().flat_map(|(node, report)| report.reasons(node)));
         let mut present = self.shared.actors.lock();
         let is_similar = present.keys().eq(reports.keys())
             && present.values().zip(reports.values()).all(|(one, other)| one.resembles(other));
@@ -322,21 +230,7 @@ impl Health {
     /// Performs a check. Returns the changes, and the delay until the next check.
     fn check(&self, inputs: &HealthInputs) -> (Vec<Change>, Duration) {
         let now = self.shared.clock.now();
-        let mut reported = inputs.reported.clone();
-        reported.extend(self.shared.power_cut.lock().clone());
-        reported.extend(self.shared.undeclared_data.lock().clone());
-        reported.extend(self.shared.certificate.lock().clone());
-        reported.extend(self.shared.directory.lock().clone());
-        reported.extend(self.shared.http.lock().clone());
-        reported.extend(self.shared.calls.lock().clone());
-        reported.extend(FailingWork::reason(&self.shared.work.lock()));
-        reported.extend_from_slice(&self.shared.clocks.lock());
-        reported.extend_from_slice(&self.shared.arbiter.lock());
-        reported.extend(self.shared.pause.lock().clone());
-        reported.extend(self.shared.stranded.lock().clone());
-        reported.extend_from_slice(&self.shared.disks.lock());
-        reported.extend_from_slice(&self.shared.shortages.lock());
-        reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));
+        let reported: Vec<Reason> = self.shared.sources.lock().values().flatten().cloned().collect();
         let small = inputs.snapshot.as_deref().and_then(|snapshot| self.with_fewer_replicas(snapshot));
 
         let mut monitor = self.shared.monitor.lock();
@@ -401,15 +295,15 @@ crate::supervision::counted_message!(HealthMonitorMsg);
 /// The actor.
 pub struct HealthMonitor {
     health: Health,
-    source: HealthSource,
+    read_inputs: ReadInputs,
     listener: ChangeListener,
 }
 
 impl HealthMonitor {
-    /// Creates the monitor. It reads the node's information from `source`, stores assessments in `health`, and passes
+    /// Creates the monitor. It reads the node's information with `read_inputs`, stores assessments in `health`, and passes
     /// changes to `listener`.
-    pub fn new(health: Health, source: HealthSource, listener: ChangeListener) -> Self {
-        Self { health, source, listener }
+    pub fn new(health: Health, read_inputs: ReadInputs, listener: ChangeListener) -> Self {
+        Self { health, read_inputs, listener }
     }
 
     /// Logs a change, at error level if its status is critical and no restart explains it.
@@ -507,7 +401,7 @@ impl Actor for HealthMonitor {
         state: &mut HealthMonitorState,
     ) -> Result<(), ActorProcessingErr> {
         state.next_check.take().inspect(AbortHandle::abort);
-        let Some(inputs) = (self.source)() else { return Ok(()) };
+        let Some(inputs) = (self.read_inputs)() else { return Ok(()) };
         let (changes, again) = self.health.check(&inputs);
         for change in changes {
             Self::log_change(&change);
@@ -529,5 +423,23 @@ impl Actor for HealthMonitor {
     ) -> Result<(), ActorProcessingErr> {
         state.next_check.take().inspect(AbortHandle::abort);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_decides_whether_new_figures_are_a_change() {
+        let before = [Reason::DirectoryLow { percent: 80 }];
+        let after = [Reason::DirectoryLow { percent: 81 }];
+        assert!(Source::new("test").has_changed(&before, &after));
+        assert!(!Source::new("test").has_changed(&before, &before));
+
+        let source = Source::ignoring_figures("test");
+        assert!(!source.has_changed(&before, &after));
+        assert!(source.has_changed(&before, &[]));
+        assert!(source.has_changed(&before, &[Reason::NoLease]));
     }
 }

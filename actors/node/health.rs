@@ -4,7 +4,8 @@
 //!
 //! 1. The file for that sort of problem, here `actor_reports`, checks this node at intervals.
 //! 2. `retained_report` publishes the finding on a topic that retains each node's last report.
-//! 3. On every node, the same file reads the reports of all members, and passes them to the health monitor.
+//! 3. On every node, the same file reads the reports of all members, and passes them to the health monitor. The monitor
+//!    keeps the last reasons of each [`Source`](crate::cluster::health_monitor::Source), and any crate can add a source.
 //! 4. The monitor announces each change of health as one of the `events`.
 //!
 //! `periodic_checks` covers what no event reports, and `crashes` reports code that terminates the process.

@@ -18,7 +18,7 @@ use super::placement::environment::NodeEnvironment;
 use super::placement::snapshot_distribution;
 use crate::calls::KindsByGroup;
 use crate::cluster::assignment_coordinator::{AssignmentCoordinator, AssignmentCoordinatorMsg};
-use crate::cluster::health_monitor::{ChangeListener, HealthMonitor, HealthSource};
+use crate::cluster::health_monitor::{ChangeListener, HealthMonitor, ReadInputs};
 use crate::cluster::lease_keeper::{Asking, GrantorFilter, LeaseKeeper, LeaseKeeperMsg};
 use crate::cluster::membership::Membership;
 use crate::cluster::pubsub::PubSub;
@@ -296,7 +296,7 @@ async fn start_health_monitor(
 ) -> StartResult {
     let here = Arc::downgrade(&parts);
     let there = Arc::downgrade(&parts);
-    let source: HealthSource = Arc::new(move || {
+    let read_inputs: ReadInputs = Arc::new(move || {
         let parts = here.upgrade()?;
         let view = parts.configuration.store.view();
         (!parts.lifecycle.is_stopping()).then(|| actors.reports.collect_health(view.configuration()))
@@ -307,7 +307,7 @@ async fn start_health_monitor(
         }
     });
 
-    let monitor = HealthMonitor::new(parts.view.health.clone(), source, listener);
+    let monitor = HealthMonitor::new(parts.view.health.clone(), read_inputs, listener);
     let monitor = place.spawn(monitor).await?;
     Ok(monitor.get_cell())
 }

@@ -15,6 +15,7 @@ use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 
+use crate::cluster::health_monitor::Source;
 use crate::node::parts::NodeParts;
 
 pub(crate) const PAUSED: &str =
@@ -47,7 +48,7 @@ pub(crate) fn check(
     }
 
     let pause = || Reason::Arbiter { concern: ArbiterConcern::Paused, details: PAUSED.to_owned() };
-    parts.view.health.report_pause((cut_off && is_paused(parts)).then(pause));
+    parts.view.health.report(Source::new("arbiter-pause"), (cut_off && is_paused(parts)).then(pause));
 }
 
 /// Returns whether this node is a member that is missing only the arbiter's permit.

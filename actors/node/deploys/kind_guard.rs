@@ -18,11 +18,13 @@ use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::deploys::stored_kinds::{
     DataKind, DataKinds, HiddenData, KindHistory, must_consult,
 };
+use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
 use super::known_kinds::{KindReport, Memory};
+use crate::cluster::health_monitor::Source;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::store::{Batch, Keyspace};
@@ -116,7 +118,9 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
         publish(&parts, snapshot.as_deref(), &peers, &undeclared).await;
 
         let kinds = snapshot.map(|snapshot| parts.kind_guard.undeclared(&snapshot)).unwrap_or_default();
-        parts.view.health.report_undeclared_data(&kinds);
+        let names: BTreeSet<String> = kinds.iter().map(|kind| kind.name().to_owned()).collect();
+        let reason = (!names.is_empty()).then(|| Reason::KindsUndeclared { kinds: Vec::from_iter(names) });
+        parts.view.health.report(Source::new("undeclared-data"), reason);
     }
 }
 
@@ -222,9 +226,7 @@ async fn publish(parts: &NodeParts, snapshot: Option<&Snapshot>, peers: &[Greeti
 
     let report =
         KindReport { history: KindHistory { had, stored }, answered, undeclared: undeclared.clone() };
-    if let Err(error) = guard.reports.publish(report) {
-        tracing::debug!(%error, "report about stored kinds not published, retrying");
-    }
+    guard.reports.publish(report);
 }
 
 fn write_memory(parts: &NodeParts, memory: &Memory) {

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::supervision::ProblemReport;
@@ -60,13 +59,9 @@ impl ActorProblems {
 
             let now = self.clock.now();
             let published = retained.published();
-            let shared = self.shared_part(&own);
-            let is_outdated = shared != published && now.since(published_at) >= REFRESH_EVERY;
-            if is_outdated || !shared.resembles(&published) {
-                match retained.publish(shared) {
-                    Ok(()) => published_at = now,
-                    Err(error) => tracing::debug!(%error, "report about actors not published, retrying"),
-                }
+            let is_outdated = *own != published && now.since(published_at) >= REFRESH_EVERY;
+            if (is_outdated || !own.resembles(&published)) && retained.publish(ProblemReport::clone(&own)) {
+                published_at = now;
             }
 
             let mut reports = self.reports_of_others(&retained);
@@ -75,13 +70,6 @@ impl ActorProblems {
             }
             self.view.health.report_actors(reports);
         }
-    }
-
-    /// Leaves out the notices while a member may run 0.1.14, which would discard the whole report.
-    fn shared_part(&self, own: &ProblemReport) -> ProblemReport {
-        let knows_notices = self.view.snapshots.newest().is_some_and(|it| it.is_at(Release::V0_2_0));
-        let kinds = own.kinds.iter().filter(|it| knows_notices || !it.trouble.is_notice());
-        ProblemReport { kinds: kinds.cloned().collect() }
     }
 
     fn reports_of_others(

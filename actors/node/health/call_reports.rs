@@ -14,6 +14,7 @@ use tumen_core::ids::NodeBoot;
 
 use super::retained_report::RetainedReport;
 use crate::calls::outcomes::CallOutcomes;
+use crate::cluster::health_monitor::Source;
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
 use crate::node::membership::cluster_view::ClusterView;
@@ -41,7 +42,9 @@ impl CallReports {
         loop {
             let mut round = std::pin::pin!(maintenance_timer::pause(ROUND));
             loop {
-                self.view.health.report_calls(self.reason(own.as_ref(), &retained));
+                self.view
+                    .health
+                    .report(Source::ignoring_figures("calls"), self.reason(own.as_ref(), &retained));
                 tokio::select! {
                     biased;
                     () = &mut round => break,
@@ -51,8 +54,8 @@ impl CallReports {
 
             own = self.with_example(self.counts.end_round(&mut outcomes));
             let is_due = own.is_none() || failing_rounds.is_multiple_of(REFRESH_ROUNDS);
-            if is_due && let Err(error) = retained.replace(own.clone()) {
-                tracing::debug!(%error, "report about calls not published, retrying");
+            if is_due {
+                retained.replace(own.clone());
             }
             failing_rounds = if own.is_some() { failing_rounds + 1 } else { 0 };
         }

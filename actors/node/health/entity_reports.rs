@@ -125,9 +125,7 @@ impl FigureReports {
         let counts = self.kinds.all.iter().map(|kind| (kind.name, (self.figure)(kind)));
         let own: Counts =
             counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect_map();
-        if let Err(error) = self.retained.publish(own) {
-            tracing::debug!(%error, "report about entities not published, retrying");
-        }
+        self.retained.publish(own);
     }
 }
 

@@ -23,11 +23,15 @@ use tumen_core::sorting::CollectOrdered;
 use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::cluster::health_monitor::Source;
 use crate::cluster::lease_keeper::Lease;
 use crate::cluster::pubsub::Hub;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::transport::Transport;
+
+/// The source of all reasons that follow from these reports.
+pub(crate) const LINKS: Source = Source::new("links");
 
 /// Publishes this node's reports, and collects those of the members.
 pub(crate) struct LinkReports {
@@ -86,11 +90,7 @@ impl LinkReports {
         self.request_lease_for(&disks);
         reasons
             .extend(disks.into_iter().map(|SlowDisk { node, write_ms }| Reason::DiskSlow { node, write_ms }));
-
-        if *self.view.link_reasons.borrow() != reasons {
-            self.view.link_reasons.send_replace(reasons);
-            self.view.health.request_check();
-        }
+        self.view.health.report(LINKS, reasons);
     }
 
     fn slow_disks(&self, snapshot: &Snapshot) -> Vec<SlowDisk> {
@@ -149,8 +149,7 @@ fn exchange<T>(retained: &RetainedReport<Vec<T>>, snapshot: &Snapshot, own: Vec<
 where
     T: PartialEq + Serialize + DeserializeOwned,
 {
-    // The next exchange tries again.
-    let _ = retained.publish(own);
+    retained.publish(own);
 
     // A new boot counts before it is admitted, because the reported problem may prevent that.
     let may_serve = |id: &NodeBoot| {

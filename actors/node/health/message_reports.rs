@@ -51,9 +51,7 @@ impl MessageReports {
         all.full += per_node.message_budget.full_count() as u64;
         let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
         let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };
-        if let Err(error) = self.retained.publish(own) {
-            tracing::debug!(%error, "report about sent messages not published, retrying");
-        }
+        self.retained.publish(own);
     }
 
     /// The reasons for the health monitor.

@@ -44,7 +44,7 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::cluster::health_monitor::HealthInputs;
+use crate::cluster::health_monitor::{HealthInputs, Source};
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
 use crate::maintenance_timer;
@@ -128,11 +128,11 @@ impl PartitionReports {
             directories,
             entities,
             letters,
-            health: RetainedReport::new(hub, "health"),
-            lost: RetainedReport::new(hub, "lost"),
-            unreadable: RetainedReport::new(hub, "unreadable"),
+            health: RetainedReport::new(hub, "health").warn_on_failure(),
+            lost: RetainedReport::new(hub, "lost").warn_on_failure(),
+            unreadable: RetainedReport::new(hub, "unreadable").warn_on_failure(),
             lagging: RetainedReport::new(hub, "lagging"),
-            damage: RetainedReport::new(hub, "damage"),
+            damage: RetainedReport::new(hub, "damage").warn_on_failure(),
             conditions: conditions::all(hub),
             replica_problems: conditions::replica_problems(hub),
             read_only: conditions::read_only_reports(hub),
@@ -166,13 +166,18 @@ impl PartitionReports {
             .map(|it| Reason::RestoreUnfinished { stage: it.stage, source: it.source });
         let restore =
             restore.or_else(|| Some(Reason::RestoreAbandoned { missing: self.restore_pause.abandoned()? }));
-        let others = restore.into_iter().chain(self.view.link_reasons.borrow().clone());
-        let others = others.chain(self.letters.reasons(self.clock.unix()));
-        let others = others.chain(self.collect_damage());
         let has_left = snapshot
             .as_ref()
             .is_some_and(|it| self.departure.has_left(it, configuration, connectivity.cut_off));
-        let others = others.chain(has_left.then_some(Reason::NodeLeft));
+
+        // These reasons depend on the snapshot or on the time, so each check computes them again.
+        let health = &self.view.health;
+        health.record(Source::new("restore"), restore);
+        health.record(Source::new("departure"), has_left.then_some(Reason::NodeLeft));
+        health.record(conditions::SOURCE, self.conditions());
+        health.record(damage::SOURCE, self.collect_damage());
+        health.record(Source::new("messages"), self.letters.reasons(self.clock.unix()));
+        health.record(Source::new("entities"), self.entities.reasons());
 
         let pins = snapshot.as_ref().map(|it| Pins::of(configuration, &it.members)).unwrap_or_default();
         let has_pinned_primaries = pins.partitions().next().is_some();
@@ -186,7 +191,6 @@ impl PartitionReports {
             lost,
             reports,
             lag_limit: self.replication.lag_max(),
-            reported: self.conditions().into_iter().chain(others).chain(self.entities.reasons()).collect(),
         }
     }
 
@@ -199,9 +203,7 @@ impl PartitionReports {
             partitions.shared_sort_by_key(|(id, report)| (rank(report.state), *id));
             partitions.truncate(HEALTH_REPORTED_MAX);
         }
-        if let Err(error) = self.health.publish(HealthReport { partitions }) {
-            tracing::warn!(%error, "partition health report not published, retrying at the next check");
-        }
+        self.health.publish(HealthReport { partitions });
     }
 
     /// Returns the reports of all primaries, including this node's own.
@@ -277,9 +279,7 @@ impl PartitionReports {
         for (partition, epoch) in before.iter().filter(|one| !now.contains(one)) {
             tracing::info!(%partition, %epoch, "partition is no longer lost");
         }
-        if let Err(error) = self.lost.publish(LossReport { lost: now.to_vec() }) {
-            tracing::warn!(%error, "report about lost partitions not published");
-        }
+        self.lost.publish(LossReport { lost: now.to_vec() });
     }
 
     /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator. Also follows
@@ -337,9 +337,7 @@ impl PartitionReports {
             tracing::info!("all replicas on this node are readable again");
         }
         let report = UnreadableReport { partitions: now.keys().copied().take(REPORTED_MAX).collect() };
-        if let Err(error) = self.unreadable.publish(report) {
-            tracing::warn!(%error, "report about unreadable replicas not published");
-        }
+        self.unreadable.publish(report);
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::MonotonicTime;
+use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::membership::local_view::{Connectivity, LeaseWatch};
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -16,6 +17,7 @@ use tumen_core::ids::Version;
 
 use super::link_reports::LinkReports;
 use crate::cluster::consensus;
+use crate::cluster::health_monitor::Source;
 use crate::maintenance_timer;
 use crate::node::arbiter::outage;
 use crate::node::parts::NodeParts;
@@ -64,7 +66,7 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
             snapshot.is_none() && parts.identity.is_connected_to_members() && parts.view.leader().is_none();
         leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(|| parts.clock.now()));
         let is_stranded = leaderless_since.is_some_and(|at| parts.clock.now().since(at) >= STRANDED_AFTER);
-        parts.view.health.report_stranded(is_stranded);
+        parts.view.health.report(Source::new("stranded"), is_stranded.then_some(Reason::NoLease));
 
         let sessions = parts.transport.sessions().into_iter().map(|session| session.peer);
         let reached = sessions.chain([parts.id.clone()]).collect();

@@ -62,8 +62,8 @@ impl ProjectionReports {
             missed_since.or_else(|| backlogs.lag_of(name).oldest.filter(is_stuck))
         };
         let own = infos.map(|info| (info.name.to_owned(), stuck_since(info.name))).collect();
-        if let Err(error) = self.retained.publish(own).and_then(|()| self.missed_deletions.publish(missed)) {
-            tracing::debug!(%error, "report about projections not published, retrying");
+        if self.retained.publish(own) {
+            self.missed_deletions.publish(missed);
         }
 
         let projects = |member: &Member| member.status.may_serve() && member.info.shows(Mark::Projects);

@@ -18,6 +18,8 @@ pub(crate) struct RetainedReport<T> {
     topic: Topic,
     /// Maximum size of a received report in bytes.
     len_max: usize,
+    /// True if a report that can't be published is logged as a warning.
+    warns: bool,
     /// The report that the topic retains for this node.
     published: Mutex<Option<T>>,
 }
@@ -30,31 +32,41 @@ impl<T: PartialEq + Serialize + DeserializeOwned> RetainedReport<T> {
     /// A received report of more than `len_max` bytes counts as malformed.
     pub(crate) fn with_len_max(hub: &Hub, topic: &str, len_max: usize) -> Self {
         let topic = Topic::new(topic).expect("a short name");
-        Self { hub: hub.clone(), topic, len_max, published: Mutex::new(None) }
+        Self { hub: hub.clone(), topic, len_max, warns: false, published: Mutex::new(None) }
+    }
+
+    /// Logs a report that can't be published as a warning, instead of at debug level.
+    pub(crate) fn warn_on_failure(self) -> Self {
+        Self { warns: true, ..self }
     }
 
     /// As [`Self::replace`], but an empty report removes this node's, so that a cluster at rest retains nothing.
-    pub(crate) fn publish(&self, report: T) -> Result<(), PublishError>
+    pub(crate) fn publish(&self, report: T) -> bool
     where
         T: Default,
     {
         self.replace((report != T::default()).then_some(report))
     }
 
-    /// Replaces or removes this node's report, unless that would change nothing. After an error the previous report
-    /// stays, so the next call tries again.
-    pub(crate) fn replace(&self, report: Option<T>) -> Result<(), PublishError> {
+    /// Replaces or removes this node's report, unless that would change nothing. Returns false after an error, which
+    /// it logs. The previous report then stays, so the next call tries again.
+    pub(crate) fn replace(&self, report: Option<T>) -> bool {
         let mut published = self.published.lock();
         if *published == report {
-            return Ok(());
+            return true;
         }
 
         match &report {
-            Some(report) => self.hub.retain(&self.topic, codec::pack(report))?,
+            Some(report) => {
+                if let Err(error) = self.hub.retain(&self.topic, codec::pack(report)) {
+                    log_failure(&self.topic, &error, self.warns);
+                    return false;
+                }
+            }
             None => self.hub.release(&self.topic),
         }
         *published = report;
-        Ok(())
+        true
     }
 
     /// Returns this node's last report, or an empty one.
@@ -82,5 +94,13 @@ impl<T: PartialEq + Serialize + DeserializeOwned> RetainedReport<T> {
     /// Returns a subscription that yields an event after any node has published a report.
     pub(crate) fn changes(&self) -> Subscription {
         self.hub.subscribe(&self.topic, 1)
+    }
+}
+
+fn log_failure(topic: &Topic, error: &PublishError, warns: bool) {
+    if warns {
+        tracing::warn!(%topic, %error, "report not published");
+    } else {
+        tracing::debug!(%topic, %error, "report not published, retrying");
     }
 }

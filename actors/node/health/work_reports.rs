@@ -68,8 +68,8 @@ impl WorkReports {
                 work.keys.drain(..work.keys.len() - work.failing_keys());
             }
             let changes = streaks.take_updates(has_new_node, UPDATES_MAX);
-            if let Err(error) = reports.publish(of_entities).and_then(|()| updates.publish(changes)) {
-                tracing::debug!(%error, "report about background work not published, retrying");
+            if reports.publish(of_entities) {
+                updates.publish(changes);
             }
 
             let mut failing = self.table.failing_schedules(self.clock.unix());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
-use tumen_core::cluster::health::{PausedFailback, Reason};
+use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::membership::local_view::Connectivity;
 use tumen_core::cluster::placement::coordinator::LaggingReplicas;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -29,8 +29,6 @@ pub(crate) struct ClusterView {
     pub(crate) outage: Outage,
     pub(crate) lost_partitions: LostPartitionTracker,
     pub(crate) health: Health,
-    /// Health reasons that follow from the reports about links.
-    pub(crate) link_reasons: watch::Sender<Vec<Reason>>,
     /// The failbacks that this node has paused while it is the leader.
     pub(crate) paused_failbacks: watch::Sender<Vec<PausedFailback>>,
     /// The last reports of all nodes about their replicas that lag.
@@ -55,7 +53,6 @@ impl ClusterView {
             outage: Outage::default(),
             lost_partitions: LostPartitionTracker::default(),
             health,
-            link_reasons: watch::Sender::default(),
             paused_failbacks: watch::Sender::default(),
             lagging: Mutex::default(),
             events: Events::default(),

@@ -102,9 +102,7 @@ impl CapacityWaits {
             len += path.iter().map(String::len).sum::<usize>();
             len <= PUBLISHED_LEN_MAX
         });
-        if let Err(error) = self.published.publish(fitting.cloned().collect()) {
-            tracing::debug!(%error, "waits for capacity not published, retrying");
-        }
+        self.published.publish(fitting.cloned().collect());
 
         let others: Vec<_> =
             self.published.collect(|it| *it != self.id).flat_map(|(_, paths)| paths).collect();

@@ -74,10 +74,8 @@ impl PlacementReports {
                     let snapshot = self.view.snapshots.newest();
                     let me = snapshot.as_ref().and_then(|it| it.member(self.id.node.as_str()));
                     let started = progress.borrow().started;
-                    if me.is_some_and(|me| me.info.shows(Mark::StartsCanFail))
-                        && let Err(error) = retained.publish(started)
-                    {
-                        tracing::debug!(%error, "report about started workers not published");
+                    if me.is_some_and(|me| me.info.shows(Mark::StartsCanFail)) {
+                        retained.publish(started);
                     }
                 }
                 Some(_) = reports.recv() => {
@@ -108,9 +106,7 @@ impl PlacementReports {
                 lacks.refresh(self, &snapshot);
             }
 
-            if let Err(error) = in_place.publish(self.may_run_in_place(&snapshot)) {
-                tracing::debug!(%error, "report about effects not published, retrying");
-            }
+            in_place.publish(self.may_run_in_place(&snapshot));
             self.report_moved_children(&snapshot, &in_place, is_new);
         }
     }
@@ -226,8 +222,8 @@ impl StartReports {
         if report == self.published {
             return;
         }
-        if let Err(error) = self.retained.replace((!report.workers.is_empty()).then(|| report.clone())) {
-            return tracing::debug!(%error, "report about failed starts not published, retrying");
+        if !self.retained.replace((!report.workers.is_empty()).then(|| report.clone())) {
+            return;
         }
         if let Some(partition) = report.trial
             && self.published.trial.is_none()

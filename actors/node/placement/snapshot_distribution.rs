@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
+use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::membership::gossip::Liveness;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -18,7 +19,7 @@ use tumen_core::ids::Version;
 use tumen_core::sorting::CollectOrdered;
 
 use crate::cluster::config_store::ConfigStore;
-use crate::cluster::health_monitor::Health;
+use crate::cluster::health_monitor::{Health, Source};
 use crate::cluster::pubsub::TopicEvent;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
@@ -205,7 +206,9 @@ pub(crate) async fn follow_configuration(
         replication
             .floors()
             .handle_floor(view.cluster().map_or_else(Floor::unknown, |_| Floor::of(view.configuration())));
-        health.report_power_cut(power_cuts::affected(view.configuration()).into_iter().collect());
+        let partitions = Vec::from_iter(power_cuts::affected(view.configuration()));
+        let reason = (!partitions.is_empty()).then_some(Reason::WritesMaybeLost { partitions });
+        health.report(Source::new("power-cuts"), reason);
 
         let departures = Departures::of(view.configuration());
         if departures != known {

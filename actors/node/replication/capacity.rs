@@ -16,6 +16,7 @@ use tumen_core::sorting::{CollectOrdered, SharedSort};
 
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::cluster::health_monitor::Source;
 use crate::cluster::pubsub::Hub;
 use crate::entities::MessageBudget;
 use crate::node::health::retained_report::RetainedReport;
@@ -92,8 +93,8 @@ impl CapacityReports {
             let published = self.shortages.published();
             let is_outdated = reports.len() != published.len()
                 || reports.iter().zip(&published).any(|(new, old)| new.outdates(old));
-            if is_outdated && let Err(error) = self.shortages.publish(reports) {
-                tracing::debug!(%error, "capacity report not published, retrying");
+            if is_outdated {
+                self.shortages.publish(reports);
             }
 
             if maintenance_timer::now() >= tables_due {
@@ -156,7 +157,7 @@ impl CapacityReports {
         replication.capacity().write_gate().set_limits(limits);
         replication.stalled_disks().set_left_out(left_out);
         self.coordinator.cast(AssignmentCoordinatorMsg::FullNodes(avoided));
-        self.view.health.report_shortages(reasons);
+        self.view.health.report(Source::ignoring_figures("shortages"), reasons);
     }
 
     /// Publishes the sizes of this node's largest tables while it is full, so that the primaries see which ones would shrink.
@@ -169,9 +170,7 @@ impl CapacityReports {
         if tables == self.tables.published() {
             return;
         }
-        if let Err(error) = self.tables.replace(Some(tables)) {
-            tracing::debug!(%error, "sizes of tables not published, retrying");
-        }
+        self.tables.replace(Some(tables));
     }
 
     fn collect_tables(&self, snapshot: &Snapshot) -> BTreeMap<NodeName, TableLens> {

@@ -18,6 +18,7 @@ use tumen_core::sorting::CollectOrdered;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::cluster::health_monitor::Source;
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
 use crate::node::consensus::raft_node::CurrentRaftNode;
@@ -67,9 +68,7 @@ impl DiskStalls {
             if std::mem::replace(&mut own, stall) != stall {
                 self.log_change(stall);
             }
-            if let Err(error) = retained.replace(own) {
-                tracing::debug!(%error, "disk report not published, retrying");
-            }
+            retained.replace(own);
 
             let reported = self.collect_reports(&retained, own);
             let is_calm = reported.is_empty();
@@ -84,7 +83,7 @@ impl DiskStalls {
 
             let snapshot = self.view.snapshots.newest();
             let voters = self.view.voters(&self.raft.consensus());
-            self.view.health.report_disks(disks.reasons(snapshot.as_deref(), &voters));
+            self.view.health.report(Source::new("disks"), disks.reasons(snapshot.as_deref(), &voters));
 
             let Some(nodes) = disks.nodes_to_avoid(&voters) else { continue };
             if own == Some(Stall::Hung) && self.clock.now() >= next_transfer {

@@ -8,6 +8,7 @@ use tumen_core::cluster::health::margin::{Exit, Facts};
 use tumen_core::sorting::CollectOrdered;
 
 use super::Runtime;
+use crate::node::health::link_reports::LINKS;
 use crate::node::health::periodic_checks::with_in_sync_updates;
 
 impl Runtime {
@@ -32,7 +33,7 @@ impl Runtime {
         let view = self.configuration().view();
 
         let mut broken_links = BTreeSet::new();
-        for reason in parts.view.link_reasons.borrow().iter() {
+        for reason in parts.view.health.reasons_of(LINKS) {
             if let Reason::LinkCut { links } = reason {
                 broken_links.extend(links.iter().map(|link| link.nodes.clone()));
             }

@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
-use tumen_actors::cluster::health_monitor::Health;
+use tumen_actors::cluster::health_monitor::{Health, Source};
 use tumen_core::cluster::health::Reason;
 
 use super::listener::Limits;
@@ -109,15 +109,16 @@ impl Slots {
 
     /// Reports the limit to the health check from each rejection until there is capacity again. It never returns.
     pub(crate) async fn report_to(self: Arc<Self>, health: Health) {
+        let source = Source::new("http");
         loop {
             self.rejected.notified().await;
-            health.report_http(Some(Reason::HttpConnectionsFull { limit: self.limit() as u64 }));
+            health.report(source, [Reason::HttpConnectionsFull { limit: self.limit() as u64 }]);
 
             sleep(REPORTED_FOR).await;
             while self.rejected.notified().now_or_never().is_some() || self.free() <= self.limit() / 8 {
                 sleep(REPORTED_FOR).await;
             }
-            health.report_http(None);
+            health.report(source, []);
         }
     }
 

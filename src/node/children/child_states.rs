@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tumen_actors::cluster::health_monitor::Source;
 use tumen_actors::supervision::Reported;
 use tumen_actors::{maintenance_timer, task};
+use tumen_core::cluster::health::Reason;
 use tumen_core::names::children::declared::pause::{self, Paused};
 use tumen_core::names::children::ending::{Cause, Note, Register};
 use tumen_core::names::registry::request::Request;
@@ -19,6 +21,8 @@ use crate::node::membership::unavailability;
 use crate::text::text_of;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Health warns once a name directory is this full.
+const DIRECTORY_LOW_PERCENT: u64 = 80;
 /// Interval at which states are compared with the retention of their kinds.
 const EXPIRE_EVERY: Duration = Duration::from_secs(10);
 /// Number of states that are deleted at a time.
@@ -126,7 +130,9 @@ pub(crate) async fn report_to_health(node: Node) {
     loop {
         maintenance_timer::pause(CHECK_EVERY).await;
         let used = node.names().table().used_ratios();
-        node.runtime().health().report_directory_use(used.names.max(used.meta));
+        let percent = (used.names.max(used.meta) * 100.0) as u64;
+        let reason = (percent >= DIRECTORY_LOW_PERCENT).then_some(Reason::DirectoryLow { percent });
+        node.runtime().health().record(Source::new("directories"), reason);
 
         let mut before = std::mem::take(&mut reported);
         let Some(snapshot) = node.snapshot() else { continue };

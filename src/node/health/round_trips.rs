@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tumen_actors::cluster::health_monitor::Source;
 use tumen_actors::maintenance_timer;
 use tumen_actors::transport::LaneError;
 use tumen_core::cluster::health::skewed_clocks;
@@ -92,7 +93,7 @@ impl RoundTrips {
             let since_ms = at.elapsed().as_millis() as u64;
             clocks.extend(clock.map(|clock| (peer.clone(), UnixMillis(clock.0.saturating_add(since_ms)))));
         }
-        runtime.health().report_clocks(skewed_clocks(&clocks));
+        runtime.health().report(Source::ignoring_figures("clocks"), skewed_clocks(&clocks));
     }
 
     /// Returns the nodes that remain, sorted by name.

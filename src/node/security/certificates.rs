@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_actors::cluster::health_monitor::Source;
 use tumen_actors::task;
 use tumen_actors::transport::tls::{Credentials, Expiry, Tls, TlsFiles};
 use tumen_core::NodeName;
@@ -43,7 +44,7 @@ async fn report_expiry(node: &Node, tls: &Tls) {
             problem.iter().for_each(|cause| tracing::error!(why = %cause, "certificate must be replaced"));
             logged = problem.clone().map(|reason| (reason, Instant::now()));
         }
-        node.runtime().health().report_certificate(problem);
+        node.runtime().health().report(Source::new("certificate"), problem);
         tokio::time::sleep(EXPIRY_EVERY).await;
     }
 }

@@ -6,6 +6,7 @@ use tumen_core::cluster::arbiter::{Action, ArbiterConcern, CopyStatus, Loss, is_
 use tumen_core::cluster::health::Reason;
 
 use super::keeping;
+use crate::cluster::health_monitor::Source;
 use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::parts::NodeParts;
 use crate::transport::tls::format_minute;
@@ -86,7 +87,7 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
                        when it stops or restarts; the arbiter keeps no copy of them";
         add(ArbiterConcern::DataAtRisk, details.to_owned());
     }
-    parts.view.health.report_arbiter(reasons);
+    parts.view.health.report(Source::new("arbiter"), reasons);
 }
 
 /// Describes a loss, including the time of the copy. That time is old if the store was restored from a backup.

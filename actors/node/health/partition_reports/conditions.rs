@@ -7,6 +7,7 @@ use tumen_core::cluster::health::{Reason, Troubled};
 use tumen_core::ids::{NodeBoot, NodeName, PartitionId};
 
 use super::{PartitionReports, REPORTED_MAX, collect_or_warn};
+use crate::cluster::health_monitor::Source;
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
 use crate::node::health::retained_report::RetainedReport;
@@ -14,9 +15,10 @@ use crate::replication::{ReplicaTable, Replication};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+pub(super) const SOURCE: Source = Source::new("conditions");
+
 /// The reports about one condition.
 pub(super) struct Condition {
-    topic: &'static str,
     /// Returns this node's partitions in which it holds.
     find: fn(&ReplicaTable) -> Vec<PartitionId>,
     reason: fn(Troubled) -> Reason,
@@ -24,8 +26,11 @@ pub(super) struct Condition {
 }
 
 pub(super) fn all(hub: &Hub) -> Vec<Condition> {
-    let condition =
-        |topic, find, reason| Condition { topic, find, reason, retained: RetainedReport::new(hub, topic) };
+    let condition = |topic, find, reason| Condition {
+        find,
+        reason,
+        retained: RetainedReport::new(hub, topic).warn_on_failure(),
+    };
     vec![
         condition("keys", ReplicaTable::partitions_with_full_keys, Reason::KeysFull),
         condition("unknown-data", ReplicaTable::partitions_with_replays, Reason::UnknownData),
@@ -34,7 +39,6 @@ pub(super) fn all(hub: &Hub) -> Vec<Condition> {
 
 /// The reports about a problem that any replica can have.
 pub(super) struct ReplicaProblem {
-    topic: &'static str,
     /// Returns this node's partitions that have it, with the cause for the first one.
     find: fn(&Replication) -> Option<(Troubled, String)>,
     reason: fn(NodeName, Troubled, String) -> Reason,
@@ -43,10 +47,9 @@ pub(super) struct ReplicaProblem {
 
 pub(super) fn replica_problems(hub: &Hub) -> [ReplicaProblem; 2] {
     let problem = |topic, find, reason| ReplicaProblem {
-        topic,
         find,
         reason,
-        retained: RetainedReport::new(hub, topic),
+        retained: RetainedReport::new(hub, topic).warn_on_failure(),
     };
     [
         problem(
@@ -64,7 +67,7 @@ pub(super) fn replica_problems(hub: &Hub) -> [ReplicaProblem; 2] {
 
 /// The reports that a replicated worker would reject every change.
 pub(super) fn read_only_reports(hub: &Hub) -> RetainedReport<bool> {
-    RetainedReport::new(hub, "read-only")
+    RetainedReport::new(hub, "read-only").warn_on_failure()
 }
 
 /// Returns the nodes that have published such a report.
@@ -75,30 +78,19 @@ pub(crate) fn nodes_with_read_only_workers(hub: &Hub) -> Vec<NodeBoot> {
 impl PartitionReports {
     /// Reports this node's partitions, and requests a health check when the reports of all nodes change.
     pub(crate) async fn follow_conditions(self: Arc<Self>) {
-        let mut known = Vec::new();
         loop {
             maintenance_timer::pause(CHECK_EVERY).await;
             for condition in &self.conditions {
                 let mut own = (condition.find)(self.replication.replicas());
                 own.truncate(REPORTED_MAX);
-                if let Err(error) = condition.retained.publish(own) {
-                    tracing::warn!(%error, topic = condition.topic, "report about partitions not published");
-                }
+                condition.retained.publish(own);
             }
             for problem in &self.replica_problems {
-                if let Err(error) = problem.retained.publish((problem.find)(&self.replication)) {
-                    tracing::warn!(%error, topic = problem.topic, "report about replicas not published");
-                }
+                problem.retained.publish((problem.find)(&self.replication));
             }
-            if let Err(error) = self.read_only.publish(self.replication.write_obstacle().is_some()) {
-                tracing::warn!(%error, "report about read-only workers not published");
-            }
+            self.read_only.publish(self.replication.write_obstacle().is_some());
 
-            let reasons = self.conditions();
-            if reasons != known {
-                known = reasons;
-                self.view.health.request_check();
-            }
+            self.view.health.report(SOURCE, self.conditions());
         }
     }
 

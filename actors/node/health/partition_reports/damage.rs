@@ -8,28 +8,24 @@ use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::Stage;
 
 use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, collect_or_warn};
+use crate::cluster::health_monitor::Source;
 use crate::maintenance_timer;
 use crate::replication::{ClusterDamage, DamageReport};
 
 /// Number of a node's replicas at one stage whose details it publishes.
 const DETAILED_MAX: usize = 8;
 
+pub(super) const SOURCE: Source = Source::new("damage");
+
 pub(super) type Reports = Vec<(PartitionId, DamageReport)>;
 
 impl PartitionReports {
     /// Reports this node's replicas, and requests a health check when the reports of all nodes change.
     pub(crate) async fn follow_damage(self: Arc<Self>) {
-        let mut known = Vec::new();
         loop {
             maintenance_timer::pause(CHECK_EVERY).await;
-            if let Err(error) = self.damage.publish(self.own_damage()) {
-                tracing::warn!(%error, "report about damaged replicas not published");
-            }
-            let reasons = self.collect_damage();
-            if reasons != known {
-                known = reasons;
-                self.view.health.request_check();
-            }
+            self.damage.publish(self.own_damage());
+            self.view.health.report(SOURCE, self.collect_damage());
         }
     }
 

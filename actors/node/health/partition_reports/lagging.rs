@@ -67,9 +67,6 @@ impl PartitionReports {
     /// Returns whether the report was published.
     fn publish_lagging(&self, lagging: &[PartitionId]) -> bool {
         let report = (lagging.len() <= REPORTED_MAX).then(|| lagging.to_vec());
-        let published = self.lagging.replace(Some(report));
-        published
-            .inspect_err(|error| tracing::debug!(%error, "report about lagging replicas not published"))
-            .is_ok()
+        self.lagging.replace(Some(report))
     }
 }
