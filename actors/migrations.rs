@@ -1,4 +1,4 @@
-//! Opens the data directories of versions before 0.1.14, and those of a cluster in format 2. No other module of this
+//! Opens the data directories of clusters whose version was never raised to 0.2.0. No other module of this
 //! crate knows about them.
 
 mod kind_ids;

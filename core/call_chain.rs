@@ -132,7 +132,7 @@ impl CallChain {
         (seconds > 0).then(|| Duration::from_secs(seconds.into()))
     }
 
-    /// Sets [`Self::key_lifetime`]. Only a cluster of 0.2.0 may get it, because 0.1.14 would pass it on to nested calls.
+    /// Sets [`Self::key_lifetime`].
     pub fn set_key_lifetime(&mut self, lifetime: Duration) {
         let contents = Arc::make_mut(self.0.get_or_insert_default());
         contents.key_lifetime_s = lifetime.as_secs().try_into().unwrap_or(u32::MAX);

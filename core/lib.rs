@@ -35,7 +35,7 @@
 //! self_checks    `check!` and `mark!`: invariants and rare branches in tumen's own tests
 //! ```
 //!
-//! [`migrations`] is outside this order, and reads what versions before 0.1.14 have stored.
+//! [`migrations`] is outside this order, and reads what versions before 0.2.0 have stored.
 //!
 //! An item lies in the lowest module that needs it. A higher one re-exports it if callers look for it there, as
 //! [`entities`] does with [`EntityRecord`](entities::EntityRecord).

@@ -19,7 +19,7 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,7 +56,7 @@ pub use self::data_dir::DataFile;
 pub use self::disk::COMMIT_DURATIONS;
 pub use self::failed_sync::FailedSync;
 pub use self::new_file::NewReplicasFile;
-pub use self::offline::StoreCopy;
+pub use self::offline::{StoreCopy, is_unraised};
 pub use self::pages::Pages;
 pub use self::simulated::{SimulatedDisk, TableWork};
 use boot_marks::BootMarks;
@@ -116,12 +116,10 @@ struct JournalRecord {
 
 /// Format of the records. It rises when a build can no longer read what another one wrote.
 const FORMAT: u32 = 1;
-/// Format of a file of replicas whose logs are in separate segments.
-const SEGMENTS_FORMAT: u32 = 2;
-/// Format of a file of replicas whose states may name the files of tables.
-const TABLE_FILES_FORMAT: u32 = 3;
-/// Format of a file of replicas whose cluster has raised its version to 0.2.0.
-const RAISED_FORMAT: u32 = 4;
+/// Format of a file of replicas that 0.2.0 can read, and no earlier version. Opening a file gives it this format at least.
+const REPLICAS_FORMAT: u32 = 4;
+/// Format of a file of replicas whose cluster has raised its version to 0.3.0.
+const RAISED_FORMAT: u32 = 5;
 const NODE_KEY: &[u8] = b"node";
 const JOURNAL_KEY: &[u8] = b"journal";
 const PROBE_KEY: &[u8] = b"probe";
@@ -161,10 +159,8 @@ struct Inner {
     /// The simulated disk of a store in memory, if it has one.
     simulated: Option<SimulatedDisk>,
     node: NodeRecord,
-    /// The present format, apart from a raised version. [`Self::node`] has that of the start.
+    /// The present format. [`Self::node`] has that of the start.
     format: AtomicU32,
-    /// True if the file has [`RAISED_FORMAT`].
-    is_raised: AtomicBool,
     previous: PreviousExit,
     previous_boot: Option<Boot>,
     journal_position: Option<JournalPosition>,
@@ -281,7 +277,8 @@ impl Store {
             Some(bytes) => Some(read_node(path, &bytes, node)?),
             None => None,
         };
-        let format = last_record.as_ref().map_or(FORMAT, |last| last.format);
+        let oldest = if path.ends_with(REPLICAS_FILE_NAME) { REPLICAS_FORMAT } else { FORMAT };
+        let format = last_record.as_ref().map_or(oldest, |last| last.format.max(oldest));
         let last_boot = last_record.as_ref().map(|last| last.boot);
 
         let (store_id, boot, previous) = match last_record {
@@ -327,8 +324,7 @@ impl Store {
         Ok(Inner {
             backing: disk,
             simulated,
-            format: format.min(TABLE_FILES_FORMAT).into(),
-            is_raised: (format == RAISED_FORMAT).into(),
+            format: format.into(),
             node: record,
             previous,
             previous_boot: last_boot,
@@ -348,8 +344,7 @@ impl Store {
             inner: Arc::new(Inner {
                 backing,
                 simulated: None,
-                format: node.format.min(TABLE_FILES_FORMAT).into(),
-                is_raised: (node.format == RAISED_FORMAT).into(),
+                format: node.format.into(),
                 boot_marks: Mutex::new(BootMarks::new(node.boot)),
                 node,
                 previous,
@@ -405,32 +400,18 @@ impl Store {
         put_journal_position(self.boot(), journal_position, batch)
     }
 
-    /// Adds to a batch that the replicas' logs are in segments. Versions without segments reject the file from then on.
-    pub fn put_segments_format(&self, batch: Batch) -> Batch {
-        self.inner.format.store(SEGMENTS_FORMAT, Ordering::SeqCst);
-        batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
-    }
-
-    /// Adds to a batch that states may refer to the files of tables. Versions without those reject the file from then
-    /// on.
-    pub fn put_table_files_format(&self, batch: Batch) -> Batch {
-        self.inner.format.store(TABLE_FILES_FORMAT, Ordering::SeqCst);
-        batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
-    }
-
-    /// Adds to a batch whether the cluster has raised its version to 0.2.0. Older versions reject the file while it has.
+    /// Adds to a batch whether the cluster has raised its version to 0.3.0. Older versions reject the file while it has.
     /// The mark is removed only if the node gives up a cluster that it has just bootstrapped, and joins an older one.
     pub fn put_raised(&self, is_raised: bool, batch: Batch) -> Batch {
-        if self.inner.is_raised.swap(is_raised, Ordering::SeqCst) == is_raised {
+        let format = if is_raised { RAISED_FORMAT } else { REPLICAS_FORMAT };
+        if self.inner.format.swap(format, Ordering::SeqCst) == format {
             return batch;
         }
         batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
     }
 
     fn node_record(&self, clean: bool) -> NodeRecord {
-        let is_raised = self.inner.is_raised.load(Ordering::SeqCst);
-        let format = if is_raised { RAISED_FORMAT } else { self.inner.format.load(Ordering::SeqCst) };
-        NodeRecord { format, clean, ..self.inner.node.clone() }
+        NodeRecord { format: self.inner.format.load(Ordering::SeqCst), clean, ..self.inner.node.clone() }
     }
 
     /// Returns the path of the file, if there is one.

@@ -429,11 +429,7 @@ impl Delivery {
     }
 
     fn unwrap_fields(&mut self) -> Result<(), CallError> {
-        let unwrapped = match self.message {
-            WITH_HEADER => CallHeader::unwrap(&mut self.body),
-            outer => nested::unwrap(outer, &mut self.body),
-        };
-        let (message, header) = unwrapped.map_err(|err| {
+        let (message, header) = CallHeader::unwrap(&mut self.body).map_err(|err| {
             runtime_rejection(format!("the receiver's node can't read the call, so it did not run: {err}"))
         })?;
         self.message = message;
@@ -641,7 +637,7 @@ impl Delivery {
 /// Returns whether a message of this type begins with a [`CallHeader`].
 #[inline]
 pub(crate) fn has_fields(message: MessageId) -> bool {
-    message == WITH_HEADER || nested::is_wrapped(message)
+    message == WITH_HEADER
 }
 
 impl From<TaskMessage> for Delivery {

@@ -16,7 +16,6 @@
 //! - The copy is smaller than 2 KiB.
 //! - The store doesn't accept parts.
 //! - The node is stopping.
-//! - A member runs a version that can't read parts.
 //! - A takeover happened within the last two windows. The *window* is the time for which one renewal of the record is
 //!   valid.
 

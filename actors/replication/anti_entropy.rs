@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::health::Troubled;
 use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::anti_entropy::{Cause, Due, Lineage, Origin, StateReply, Unavailable, Wanted};
@@ -187,7 +186,7 @@ impl AntiEntropy {
 
     /// Returns the primary of this fence, if it is another node, and the cluster wants this node's replica.
     fn primary_to_follow(&self, fence: &Fence) -> Option<NodeName> {
-        let snapshot = self.local.newest_snapshot().filter(|it| it.is_at(Release::V0_2_0))?;
+        let snapshot = self.local.newest_snapshot()?;
         let (primary, epoch) = snapshot.primary_of(fence.partition)?;
         let assignment = snapshot.assignment(fence.partition)?;
         let me = snapshot.member_index(self.local.me.as_str())? as u32;
@@ -248,7 +247,7 @@ impl AntiEntropy {
 
     /// Returns the other replica that has followed the latest primary.
     async fn find_latest_state(&self, subject: &Subject, lineage_min: Lineage) -> Option<Source> {
-        let snapshot = self.local.newest_snapshot().filter(|it| it.is_at(Release::V0_2_0))?;
+        let snapshot = self.local.newest_snapshot()?;
         let mut nodes: Vec<NodeName> =
             subject.replica.read_primary(|logic| logic.progress().map(|(node, _)| node.clone()).collect())?;
         // A failover must not wait for the node that has caused it.

@@ -11,7 +11,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
 
@@ -41,8 +40,7 @@ impl Completeness {
     /// because a primary that never reached them can't see whether they count.
     pub(crate) fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
         // A deploy is complete only once a failover to this node would change no state.
-        let compares = snapshot.is_at(Release::V0_2_0);
-        self.count_complete_on(snapshot, |_| true, |replica| !compares || replica.are_workers_compared())
+        self.count_complete_on(snapshot, |_| true, LocalReplica::are_workers_compared)
     }
 
     /// Number of complete replicas on this node and of all that it should have, while it catches up after a start or an

@@ -248,7 +248,7 @@ impl Disk {
     /// Keeps older versions from opening the files of a cluster that rejects them. The mark must be durable before the
     /// records that follow this snapshot.
     async fn mark_version(&self, snapshot: &Snapshot) -> Result<(), StoreError> {
-        let is_raised = snapshot.cluster_version().oldest_admitted >= Release::V0_2_0;
+        let is_raised = snapshot.cluster_version().oldest_admitted >= Release::V0_3_0;
         let batch = self.store.put_raised(is_raised, Batch::new());
         if !batch.is_empty() {
             self.store.write(batch).await?;

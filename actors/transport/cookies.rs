@@ -24,7 +24,7 @@ impl Cookie {
         Self(secret.into())
     }
 
-    /// Returns the empty cookie, which simulated nodes use, and 0.1.14 if none is configured. It protects against no caller.
+    /// Returns the empty cookie, which simulated nodes use. It protects against no caller.
     pub fn none() -> Self {
         Self::default()
     }
@@ -54,7 +54,7 @@ impl Cookies {
         Self { accepted: Arc::new(ArcSwap::from_pointee(or_none(cookies))), is_generated: false }
     }
 
-    /// Uses a cookie that nobody has configured. Peers of 0.1.14 need none, until the cluster's version is raised.
+    /// Uses a cookie that nobody has configured.
     pub fn generated(cookies: Vec<Cookie>) -> Self {
         Self { is_generated: true, ..Self::new(cookies) }
     }

@@ -19,15 +19,27 @@ pub struct Credentials {
     pub encryption: Encryption,
 }
 
+/// A node that runs a version before 0.2.0.
+pub(crate) struct OutdatedPeer;
+
 impl Credentials {
     /// Returns the greeting of the node at this address. `None`: no node there has accepted `ours`.
-    pub(crate) async fn greeting_at(&self, address: &str, ours: &Greeting) -> Option<Greeting> {
+    ///
+    /// # Errors
+    /// The node runs a version before 0.2.0.
+    pub(crate) async fn greeting_at(
+        &self,
+        address: &str,
+        ours: &Greeting,
+    ) -> Result<Option<Greeting>, OutdatedPeer> {
         for cookie in self.cookies.accepted().iter() {
-            if let Ok(Some(theirs)) = self.exchange(address, ours, cookie).await {
-                return Some(theirs);
+            match self.exchange(address, ours, cookie).await {
+                Ok(Some(theirs)) => return Ok(Some(theirs)),
+                Err(HandshakeError::Rejected { by_us: true, .. }) => return Err(OutdatedPeer),
+                Ok(None) | Err(_) => {}
             }
         }
-        None
+        Ok(None)
     }
 
     async fn exchange(
@@ -40,8 +52,7 @@ impl Credentials {
         let stream = super::dialler::connect_any(&addresses).await?;
         let socket = Socket::dial_unknown(stream, self.tls.as_ref()).await?;
         let opened = Opened::dial(socket, ours.protocol, self.encryption).await?;
-        let proofs =
-            if opened.lacks(&self.cookies) { opened.proofs(&Cookie::none()) } else { opened.proofs(cookie) }?;
+        let proofs = opened.proofs(cookie)?;
 
         let mut socket = opened.socket;
         proofs

@@ -230,7 +230,6 @@ async fn handshake(
     let greeting = Box::new((network.greet)());
     let opened = Opened::dial(socket, greeting.protocol, network.settings.encryption).await?;
     let mut socket = opened.socket.clone();
-    let cookie = if opened.lacks(&network.cookies) { &Cookie::none() } else { cookie };
     let proofs = opened.proofs(cookie)?;
     let number = network.new_connection_id();
     proofs.send(&mut socket, Role::Dialler, &Introduction { number, greeting: greeting.clone() }).await?;
@@ -247,8 +246,8 @@ async fn handshake(
         Verdict::Welcome { greeting, current } => (greeting, current),
     };
 
-    opened.check_connection(&peer)?;
-    let judged = match opened.check_peer(&greeting, &peer, &network.cookies) {
+    socket.check_peer(peer.info.name())?;
+    let judged = match greeting.check_peer(&peer) {
         Ok(()) => network.check_name(&peer.info.id).await,
         rejected => rejected,
     };
@@ -277,8 +276,7 @@ async fn handshake(
     let key = proofs.session_key();
     let control_cookie = control_cookie(cookie);
     let closing = socket.clone();
-    let is_bound = opened.is_bound();
-    let agreement = Agreement { socket, greeting: peer, connection, key, is_bound, control_cookie, dialled };
+    let agreement = Agreement { socket, greeting: peer, connection, key, control_cookie, dialled };
     if !link_task::start(network, agreement, None) {
         closing.shut();
     }

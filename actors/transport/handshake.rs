@@ -33,8 +33,6 @@ use super::socket::Socket;
 use super::{Cookie, tls};
 use crate::codec;
 
-/// Byte that 0.1.14 sends instead of a proof when it has accepted a further connection of a session.
-const WELCOME: u8 = 1;
 /// The longest message of the handshake, in bytes.
 const MESSAGE_LEN_MAX: usize = 64 << 10;
 
@@ -207,7 +205,7 @@ pub(super) fn decode_message<T: serde::de::DeserializeOwned>(body: &[u8]) -> Res
 /// The two proofs for one connection that is opened with a pass.
 pub(super) struct PassProofs {
     pub(super) dialler: Secret,
-    welcome: Vec<u8>,
+    welcome: Secret,
 }
 
 impl PassProofs {
@@ -223,15 +221,11 @@ impl PassProofs {
         mac.update(&[lane as u8]);
         mac.update(&pass.to_le_bytes());
         mac.update(token);
-        if !session.is_bound {
-            return Ok(Self { dialler: mac.finalize().into_bytes().into(), welcome: vec![WELCOME] });
-        }
-
         if let Some(key) = socket.exported_key()? {
             mac.update(&key);
         }
         let of = |role: &[u8]| mac.clone().chain_update(role).finalize().into_bytes();
-        Ok(Self { dialler: of(b"dialler ").into(), welcome: of(b"acceptor").to_vec() })
+        Ok(Self { dialler: of(b"dialler ").into(), welcome: of(b"acceptor").into() })
     }
 
     /// Accepts the connection.
@@ -241,9 +235,9 @@ impl PassProofs {
 
     /// Waits until the other side has accepted the connection.
     pub(super) async fn read_welcome(&self, socket: &mut Socket) -> Result<(), HandshakeError> {
-        let mut received = vec![0; self.welcome.len()];
+        let mut received = [0; 32];
         socket.read_exact(&mut received).await?;
-        if bool::from(received.ct_eq(&self.welcome)) {
+        if is_equal(&received, &self.welcome) {
             return Ok(());
         }
         Err(HandshakeError::Hostile("a welcome without a valid proof".to_owned()))

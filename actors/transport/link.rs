@@ -64,8 +64,6 @@ pub(super) struct Agreement {
     pub(super) greeting: Box<Greeting>,
     pub(super) connection: Connection,
     pub(super) key: Secret,
-    /// See [`Opened::is_bound`](super::opening::Opened::is_bound).
-    pub(super) is_bound: bool,
     /// See [`handshake::control_cookie`](super::handshake::control_cookie).
     pub(super) control_cookie: Secret,
     /// Address at which the peer was dialled. `None`: the peer dialled.

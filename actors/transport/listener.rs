@@ -18,7 +18,7 @@ use super::handshake::{
 };
 use super::link::{Agreement, PassNumber};
 use super::network::{Holder, Network};
-use super::opening::{Offer, Opened, Opening};
+use super::opening::{Offer, Opened, Opening, outdated_peer};
 use super::socket::{Protection, Socket};
 use super::{Cookie, Event, bulk, bypass, link_task};
 use crate::log_limit::LogLimit;
@@ -108,19 +108,23 @@ async fn reject(
     permit: OwnedSemaphorePermit,
 ) {
     let sending = async {
-        let mut socket = Socket::accept(stream, network.settings.tls.as_ref()).await?;
-        let protocol = (network.greet)().protocol;
-        let opening = Opening::of_control_lane(protocol, Offer::None);
-        opening.write(&mut socket).await?;
-        // A rejection needs no valid proof.
-        let proofs = Proofs::new(&Cookie::none(), &[0; 32], &opening.secret, &[]);
-        proofs.send(&mut socket, Role::Acceptor, &Verdict::Rejected(rejection)).await?;
-        socket.linger().await;
-        Ok::<(), HandshakeError>(())
+        let socket = Socket::accept(stream, network.settings.tls.as_ref()).await?;
+        reject_without_offer(&network, socket, rejection).await
     };
     // The caller is rejected even if it does not read this.
     drop(tokio::time::timeout(Duration::from_secs(1), sending).await);
     drop(permit);
+}
+
+async fn reject_without_offer(
+    network: &Network,
+    mut socket: Socket,
+    rejection: PeerRejection,
+) -> Result<(), HandshakeError> {
+    let opening = Opening::of_control_lane((network.greet)().protocol, Offer::None);
+    opening.write(&mut socket).await?;
+    // A rejection needs no valid proof.
+    send_rejection(&Proofs::new(&Cookie::none(), &[0; 32], &opening.secret, &[]), socket, rejection).await
 }
 
 /// The acceptor's part of the handshake.
@@ -140,6 +144,9 @@ async fn accept_connection(
     }
 
     match opening.lane {
+        Lane::Control if opening.offer == Offer::None => {
+            reject_without_offer(network, socket, outdated_peer()).await
+        }
         Lane::Control => accept_peer(network, socket, opening).await,
         Lane::Data | Lane::Bulk | Lane::Bypass => {
             let Some((link, proofs)) = network.take_pass(&opening, &socket) else {
@@ -173,11 +180,7 @@ async fn accept_peer(network: &Arc<Network>, socket: Socket, theirs: Opening) ->
     let mut socket = opened.socket.clone();
 
     let statement = AuthenticatedMessage::read(&mut socket).await?;
-    let cookies = if opened.lacks(&network.cookies) {
-        Arc::new(vec![Cookie::none()])
-    } else {
-        network.cookies.accepted()
-    };
+    let cookies = network.cookies.accepted();
     // During a change of cookies the caller may prove any of them.
     let is_proven =
         |cookie: &&Cookie| opened.proofs(cookie).is_ok_and(|it| it.verify(Role::Dialler, &statement));
@@ -188,8 +191,8 @@ async fn accept_peer(network: &Arc<Network>, socket: Socket, theirs: Opening) ->
     let proofs = opened.proofs(cookie)?;
 
     let Introduction { number, greeting: peer } = decode_message(&statement.body)?;
-    opened.check_connection(&peer)?;
-    let judged = match opened.check_peer(&greeting, &peer, &network.cookies) {
+    socket.check_peer(peer.info.name())?;
+    let judged = match greeting.check_peer(&peer) {
         Ok(()) if network.stopping.is_cancelled() => Err(PeerRejection::Stopping),
         Ok(()) => network.check_name(&peer.info.id).await,
         rejected => rejected,
@@ -218,16 +221,8 @@ async fn accept_peer(network: &Arc<Network>, socket: Socket, theirs: Opening) ->
             let key = proofs.session_key();
             let closing = socket.clone();
             let control_cookie = control_cookie(cookie);
-            let is_bound = opened.is_bound();
-            let agreement = Agreement {
-                socket,
-                greeting: peer,
-                connection,
-                key,
-                is_bound,
-                control_cookie,
-                dialled: None,
-            };
+            let agreement =
+                Agreement { socket, greeting: peer, connection, key, control_cookie, dialled: None };
             if !link_task::start(network, agreement, current.as_ref()) {
                 closing.shut();
             }

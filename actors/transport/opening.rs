@@ -6,22 +6,26 @@
 //! ```
 //!
 //! Every proof covers both offers and the key material that TLS exports. So a third party that changes an offer, or
-//! terminates TLS, makes the proofs fail. It may remove both offers, because 0.1.14 makes none, but the proven greeting then
-//! shows that the peer is newer.
+//! terminates TLS, makes the proofs fail.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
-use tumen_core::cluster::deploys::release::Release;
-use tumen_core::cluster::membership::greeting::{Greeting, PeerRejection};
+use tumen_core::cluster::membership::greeting::PeerRejection;
+use tumen_core::migrations::outdated_node;
 
-use super::handshake::{HandshakeError, Lane, Proofs, Role, Secret, random_secret};
+use super::handshake::{
+    AuthenticatedMessage, HandshakeError, Lane, Proofs, Role, Secret, Verdict, decode_message, random_secret,
+};
 use super::socket::{Protection, Socket};
-use super::{Cookie, Cookies, tls};
+use super::{Cookie, tls};
 
 const MAGIC: [u8; 6] = *b"tumen\n";
 /// Magic, protocol, lane, offer, the pass's number, and a nonce or a proof.
 const OPENING_LEN: usize = 50;
+/// Maximum wait for the rejection that follows an opening without an offer.
+const REJECTION_WITHIN: Duration = Duration::from_secs(1);
 
 /// Which connections without certificates a node wants to be encrypted. A connection is encrypted if either node wants it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +43,7 @@ pub enum Encryption {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Offer {
-    /// The sender can't negotiate, as in 0.1.14.
+    /// No session follows: the sender rejects the connection, or runs a version before 0.2.0.
     None = 0,
     AsItIs = 1,
     Encrypt = 2,
@@ -143,10 +147,13 @@ impl Opened {
             let rejection = PeerRejection::Protocol { ours: acceptor.protocol, theirs: protocol };
             return Err(HandshakeError::Rejected { rejection, by_us: false });
         }
+        if acceptor.offer == Offer::None {
+            return Err(read_rejection(&mut socket).await);
+        }
         Self { socket, role: Role::Dialler, dialler, acceptor }.protect().await
     }
 
-    /// Performs the acceptor's part.
+    /// Performs the acceptor's part. The dialler has made an offer.
     pub(super) async fn accept(
         mut socket: Socket,
         dialler: Opening,
@@ -165,53 +172,32 @@ impl Opened {
 
     async fn protect(mut self) -> Result<Self, HandshakeError> {
         let is_wanted = [self.dialler.offer, self.acceptor.offer].contains(&Offer::Encrypt);
-        if is_wanted && self.is_bound() && self.socket.protection() == Protection::Plain {
+        if is_wanted && self.socket.protection() == Protection::Plain {
             self.socket = self.socket.encrypt(self.role).await?;
         }
         Ok(self)
     }
 
-    /// Returns true if the peer binds its proofs to the connection, which 0.1.14 doesn't.
-    pub(super) fn is_bound(&self) -> bool {
-        ![self.dialler.offer, self.acceptor.offer].contains(&Offer::None)
-    }
-
-    /// Returns true if the peer can prove no cookie: it runs 0.1.14, which generates none.
-    pub(super) fn lacks(&self, cookies: &Cookies) -> bool {
-        !self.is_bound() && cookies.is_generated()
-    }
-
     pub(super) fn proofs(&self, cookie: &Cookie) -> io::Result<Proofs> {
-        let mut binding = Vec::new();
-        if self.is_bound() {
-            binding.extend([self.dialler.offer as u8, self.acceptor.offer as u8]);
-            binding.extend(self.socket.exported_key()?.iter().flatten());
-        }
+        let mut binding = vec![self.dialler.offer as u8, self.acceptor.offer as u8];
+        binding.extend(self.socket.exported_key()?.iter().flatten());
         Ok(Proofs::new(cookie, &self.dialler.secret, &self.acceptor.secret, &binding))
     }
+}
 
-    /// Checks that the connection fits the proven greeting of the peer.
-    pub(super) fn check_connection(&self, peer: &Greeting) -> io::Result<()> {
-        if !self.is_bound() && peer.info.release() >= Release::V0_2_0 {
-            return Err(tls::rejection("something between the nodes has removed its offer of encryption"));
-        }
-        self.socket.check_peer(peer.info.name())
+/// Returns why an acceptor has made no offer. One that rejects the caller says so immediately, whereas a version before 0.2.0
+/// waits for an introduction.
+async fn read_rejection(socket: &mut Socket) -> HandshakeError {
+    let verdict = async { decode_message(&AuthenticatedMessage::read(socket).await?.body) };
+    match tokio::time::timeout(REJECTION_WITHIN, verdict).await {
+        Ok(Ok(Verdict::Rejected(rejection))) => HandshakeError::Rejected { rejection, by_us: false },
+        Ok(Ok(Verdict::Welcome { .. })) => HandshakeError::Hostile("a welcome without an offer".to_owned()),
+        Ok(Err(error)) => error,
+        Err(_) => HandshakeError::Rejected { rejection: outdated_peer(), by_us: true },
     }
+}
 
-    /// Checks whether this node, which has sent `ours`, accepts the peer.
-    pub(super) fn check_peer(
-        &self,
-        ours: &Greeting,
-        peer: &Greeting,
-        cookies: &Cookies,
-    ) -> Result<(), PeerRejection> {
-        ours.check_peer(peer)?;
-
-        // A node that knows no cluster yet may join an old one that it was told to dial. But anybody can dial this node.
-        let admits_old = ours.admission.and_then(|admission| admission.admits_before(Release::V0_2_0));
-        if self.lacks(cookies) && !admits_old.unwrap_or(self.role == Role::Dialler) {
-            return Err(PeerRejection::Cookie);
-        }
-        Ok(())
-    }
+/// Returns the rejection of a peer that makes no offer.
+pub(super) fn outdated_peer() -> PeerRejection {
+    PeerRejection::SettingsDiffer(vec![outdated_node()])
 }

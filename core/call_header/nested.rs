@@ -1,22 +1,11 @@
-//! The nested form of a [call's header](CallHeader): each part is a message that contains the next one. Batches of casts and
-//! messages of topics use its parts. 0.1.14 also sends the whole form, to a node that is missing from its snapshot.
-//!
-//! ```text
-//!  CHAINED{ identity, trace and actors as labels │ WITH_DETAILS{ cast, key │ WITH_NOTE{ note │ message } } }
-//! ```
+//! The parts of a [call's header](super::CallHeader) without tagged fields. The casts of a batch and the messages of topics
+//! use them.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::call_chain::CallChain;
-use crate::call_header::CallHeader;
-use crate::fields::FieldError;
 use crate::ids::MessageId;
-use crate::partitions::session::keys::KeyNote;
 use crate::trace_context::TraceContext;
-
-const CHAINED: MessageId = MessageId(0x7475_6d65_6e2e_6363);
-const WITH_DETAILS: MessageId = MessageId(0x7475_6d65_6e2e_7764);
-const WITH_NOTE: MessageId = MessageId(0x7475_6d65_6e2e_6b6e);
 
 /// A trace context is one more label, with this prefix.  No actor has such a label.
 const TRACE_PREFIX: &str = "trace ";
@@ -27,31 +16,6 @@ const IDENTITY_PREFIX: &str = "trace identity ";
 
 /// The first bytes of a topic's message with a trace, in all versions. Neither a frame nor JSON begins with them.
 const TRACED: [u8; 8] = *b"\0traced\0";
-
-/// Returns whether a message of this type begins with a part of a header.
-#[inline]
-pub const fn is_wrapped(message: MessageId) -> bool {
-    matches!(message, CHAINED | WITH_DETAILS | WITH_NOTE)
-}
-
-/// Removes the header from `body`.
-///
-/// # Errors
-/// The header is malformed.
-pub fn unwrap(mut message: MessageId, body: &mut Bytes) -> Result<(MessageId, CallHeader), FieldError> {
-    let mut header = CallHeader::default();
-    if message == CHAINED {
-        (message, header.chain) = unwrap_chain(body).ok_or(FieldError::Malformed)?;
-    }
-    if message == WITH_DETAILS {
-        (message, header.key, header.is_cast) = unwrap_details(body).ok_or(FieldError::Malformed)?;
-    }
-    if message == WITH_NOTE {
-        header.key_note = Some(KeyNote::decode(body).ok_or(FieldError::Malformed)?);
-        message = MessageId(body.try_get_u64_le().map_err(|_| FieldError::Malformed)?);
-    }
-    Ok((message, header))
-}
 
 /// Puts a type, a key and the mark of a cast before a body. The casts of a batch have this form in all versions.
 pub fn wrap_details(message: MessageId, key: &[u8], is_cast: bool, body: &[u8]) -> Bytes {
@@ -74,30 +38,15 @@ pub fn unwrap_details(body: &mut Bytes) -> Option<(MessageId, Bytes, bool)> {
 
 /// Puts a publisher's trace before the message of a topic.
 pub fn wrap_published(cause: &CallChain, body: &[u8]) -> Bytes {
-    wrap_chain(cause, MessageId(u64::from_le_bytes(TRACED)), body)
-}
-
-/// Splits what [`wrap_published`] has joined. `None`: the message has no trace.
-#[inline]
-pub fn unwrap_published(body: &Bytes) -> Option<(CallChain, &[u8])> {
-    if !body.starts_with(&TRACED) {
-        return None;
-    }
-    let mut rest = body.clone();
-    let (_, cause) = unwrap_chain(&mut rest)?;
-    Some((cause, &body[body.len() - rest.len()..]))
-}
-
-fn wrap_chain(chain: &CallChain, message: MessageId, body: &[u8]) -> Bytes {
-    let identity = chain.identity().map(|identity| format!("{IDENTITY_PREFIX}{identity}"));
-    let state = chain.trace().and_then(|trace| trace.state.as_ref());
+    let identity = cause.identity().map(|identity| format!("{IDENTITY_PREFIX}{identity}"));
+    let state = cause.trace().and_then(|trace| trace.state.as_ref());
     let state = state.map(|state| format!("{TRACE_STATE_PREFIX}{state}"));
-    let trace = chain.trace().map(|trace| format!("{TRACE_PREFIX}{trace}"));
+    let trace = cause.trace().map(|trace| format!("{TRACE_PREFIX}{trace}"));
     let labels = identity.iter().chain(&state).chain(&trace).map(String::as_str);
-    let labels = labels.chain(chain.actors().iter().map(|actor| &**actor));
+    let labels = labels.chain(cause.actors().iter().map(|actor| &**actor));
 
     let mut into = BytesMut::with_capacity(body.len() + 128);
-    into.put_u64_le(message.0);
+    into.put_slice(&TRACED);
     into.put_u8(labels.clone().count() as u8);
     for label in labels {
         into.put_u32_le(label.len() as u32);
@@ -107,8 +56,15 @@ fn wrap_chain(chain: &CallChain, message: MessageId, body: &[u8]) -> Bytes {
     into.freeze()
 }
 
-fn unwrap_chain(body: &mut Bytes) -> Option<(MessageId, CallChain)> {
-    let message = MessageId(body.try_get_u64_le().ok()?);
+/// Splits what [`wrap_published`] has joined. `None`: the message has no trace.
+#[inline]
+pub fn unwrap_published(body: &Bytes) -> Option<(CallChain, &[u8])> {
+    let mut rest = body.strip_prefix(&TRACED)?;
+    let cause = unwrap_chain(&mut rest)?;
+    Some((cause, rest))
+}
+
+fn unwrap_chain(body: &mut &[u8]) -> Option<CallChain> {
     let mut chain = CallChain::EMPTY;
     let mut state = String::new();
     for _ in 0..body.try_get_u8().ok()? {
@@ -127,5 +83,5 @@ fn unwrap_chain(body: &mut Bytes) -> Option<(MessageId, CallChain)> {
         }
         body.advance(len);
     }
-    Some((message, chain))
+    Some(chain)
 }

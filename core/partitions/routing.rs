@@ -2,7 +2,6 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
-use crate::cluster::deploys::release::Release;
 use crate::cluster::placement::snapshot::{GroupPlan, Snapshot};
 use crate::ids::ClusterId;
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
@@ -109,7 +108,7 @@ impl RoutingTable {
         Self {
             version: snapshot.version,
             generation: snapshot.generation,
-            deriving_cluster: snapshot.is_at(Release::V0_2_0).then_some(snapshot.cluster),
+            deriving_cluster: Some(snapshot.cluster),
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),

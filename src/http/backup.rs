@@ -173,7 +173,7 @@ pub(super) async fn take_consistent_snapshot(
     places.retain(|place| !without.contains(place));
 
     let snapshot_id = app.node.consistent_snapshots().take(&places).await?;
-    Ok(Json(ConsistentSnapshot { cut: Some(snapshot_id), is_one_moment: true }))
+    Ok(Json(ConsistentSnapshot { cut: snapshot_id, is_one_moment: true }))
 }
 
 pub(super) async fn keep_consistent_snapshot(

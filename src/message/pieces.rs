@@ -1,7 +1,6 @@
 //! Recognises the pieces in which a backup has the whole state of a replicated worker, and finds their partitions.
 
 use tumen_core::PartitionId;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
 use crate::error::{Error, Result};
@@ -23,21 +22,14 @@ pub(crate) fn place_of(snapshot: &Snapshot, partition: PartitionId) -> String {
 
 /// Returns the partition of the piece with this key.
 pub(crate) fn partition_of_piece(snapshot: &Snapshot, kind: &str, key: &[u8]) -> Result<PartitionId> {
-    let rejected = |reason: &str| {
-        Error::rejected(format!("{kind} can't be restored: {reason}; or pass --without {kind}"))
-    };
-    if !snapshot.is_at(Release::V0_2_0) {
-        return Err(rejected("a member may still run 0.1.14; complete the upgrade first"));
-    }
-
     let key = String::from_utf8_lossy(key);
     let place = key.split('/').next().unwrap_or_default();
     let (index, partitions) = place.split_once(" of ").unwrap_or_default();
     match index.parse().map(PartitionId::user) {
         Ok(partition) if place_of(snapshot, partition) == place => Ok(partition),
-        _ => Err(rejected(&format!(
-            "it doesn't implement tumen::worker::Backup, so it needs the same partitions as in the backup ({partitions}); \
-             restore into such a cluster"
+        _ => Err(Error::rejected(format!(
+            "{kind} can't be restored: it doesn't implement tumen::worker::Backup, so it needs the same partitions as in the \
+             backup ({partitions}); restore into such a cluster; or pass --without {kind}"
         ))),
     }
 }

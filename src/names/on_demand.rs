@@ -9,7 +9,6 @@ use tumen_actors::names::NameFailure;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task;
 use tumen_core::backoff::Backoff;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::names::children::on_demand;
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{Name, Specification, directories, directory_of};
@@ -80,9 +79,7 @@ impl OnDemand {
         }
         let own = directory_of(&self.name);
         let key = on_demand::key_of(&self.spec.kind, own);
-        if node.names().table().meta(&key).is_some()
-            || !node.snapshot().is_some_and(|it| it.is_at(Release::V0_2_0))
-        {
+        if node.names().table().meta(&key).is_some() {
             return Ok(());
         }
 

@@ -10,7 +10,6 @@
 
 #[cfg(feature = "entities")]
 pub(crate) mod changed_methods;
-mod generated_cookies;
 mod read_only_workers;
 pub(crate) mod readiness;
 pub(crate) mod removed_kinds;

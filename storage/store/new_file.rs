@@ -9,7 +9,7 @@ use tumen_base::{codec, private_files};
 use tumen_core::ids::NodeName;
 
 use super::disk::{self, CommitMode};
-use super::{Batch, Keyspace, NODE_KEY, NodeRecord, Pages, TABLE_FILES_FORMAT, read_node};
+use super::{Batch, Keyspace, NODE_KEY, NodeRecord, Pages, REPLICAS_FORMAT, read_node};
 
 /// Number of bytes from which a batch is written.
 const BATCH_LEN: usize = 8 << 20;
@@ -44,7 +44,7 @@ impl NewReplicasFile {
     /// Waits until the disk has the contents. The file has a new store id, and opens as after a crash.
     pub fn finish(mut self, node: &NodeName, clock: &Clock) -> io::Result<()> {
         let record = NodeRecord {
-            format: TABLE_FILES_FORMAT,
+            format: REPLICAS_FORMAT,
             node: node.clone(),
             store_id: clock::new_store_id(clock),
             boot: clock::new_boot(clock),

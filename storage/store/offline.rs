@@ -15,7 +15,7 @@ use tumen_core::ids::{Boot, NodeName, StoreId};
 use super::preview::Preview;
 use super::{
     Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, Keyspace, NODE_KEY, NodeRecord, Pages, PreviousExit,
-    RAISED_FORMAT, Store, disk, record, rollback,
+    RAISED_FORMAT, REPLICAS_FILE_NAME, REPLICAS_FORMAT, Store, disk, record, rollback,
 };
 
 const SPACES: [Keyspace; 6] = [
@@ -111,6 +111,22 @@ impl StoreCopy {
         }
         readings
     }
+}
+
+/// Returns whether a data directory has replicas of a cluster whose version was never raised to 0.2.0. An unreadable file
+/// doesn't count, because opening it reports the cause.
+pub fn is_unraised(data_dir: &Path) -> bool {
+    let Ok(file) = File::open(data_dir.join(REPLICAS_FILE_NAME)) else { return false };
+    let format = std::panic::catch_unwind(|| read_format(&file));
+    matches!(format, Ok(Some(format)) if format < REPLICAS_FORMAT)
+}
+
+fn read_format(file: &File) -> Option<u32> {
+    let database = Preview::open_unchecked(file).ok()?;
+    let table = database.begin_read().ok()?.open_table(disk::table(Keyspace::Node)).ok()?;
+    let sealed = table.get(NODE_KEY).ok()??;
+    let bytes = record::unseal(Keyspace::Node, NODE_KEY, sealed.value())?;
+    codec::decode::<NodeRecord>(bytes, 4096).ok().map(|node| node.format)
 }
 
 fn read_whole(file: &File, path: &Path) -> Result<Records, Box<dyn Error>> {

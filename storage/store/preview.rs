@@ -36,6 +36,11 @@ impl Preview {
         Self::new(file)?.into_database()
     }
 
+    /// Opens the file without reading all of it.
+    pub(super) fn open_unchecked(file: &File) -> Result<Database, redb::Error> {
+        Ok(Database::builder().set_cache_size(CACHE_SIZE).create_with_backend(Self::new(file)?)?)
+    }
+
     /// Opens the last commit, and fails if that is invalid.
     pub(super) fn open_last_commit(file: &File) -> Result<Database, redb::Error> {
         let preview = Self::new(file)?;

@@ -83,7 +83,7 @@ fn a_proxy_that_changes_the_offers_of_encryption_gets_no_session() {
         pass_handshake(&mut near, &mut far);
         Ok(())
     });
-    assert_refused(removing, ["has removed its offer of encryption", "dial failed"]);
+    assert_refused(removing, ["older than 0.2.0"; 2]);
 
     // Each node is told that the other wants no encryption, which is true of the second.
     let mut declining = through_proxy(|mut near, mut far| {

@@ -96,7 +96,7 @@ mod trees;
 mod troubled_actors;
 mod upgrade;
 mod upgrade_arbiter;
-mod upgrade_format;
+mod upgrade_unraised;
 mod views;
 mod waits;
 mod watched;

@@ -1,4 +1,4 @@
-//! Rolling upgrades from the last release under load, and the default mode to which they lead.
+//! Rolling upgrades from the last release under load, and the default mode.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(crate) enum Program {
 
 pub(crate) const MANUAL: Program = Program::New(&["--upgrade", "manual"]);
 
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     Options::default().disks().medium_lease().small()
 }
 
@@ -48,7 +48,7 @@ fn deploy(cluster: &mut Cluster, program: Program) {
     (0..3).for_each(|number| replace(cluster, number, program));
 }
 
-fn wait_for(cluster: &Cluster, version: &str, mode: &str) {
+pub(crate) fn wait_for(cluster: &Cluster, version: &str, mode: &str) {
     for number in 0..3 {
         wait_until("the version and the mode are reached", PATIENCE, || {
             let format = cluster.try_get(number, "/cluster/format")?;
@@ -68,7 +68,7 @@ fn assert_kept(cluster: &Cluster, keys: &[String]) {
 fn the_default_mode_loses_nothing_with_a_node_that_is_isolated_and_then_killed() {
     let mut cluster = Cluster::start(3, Options::default().disks().proxies().small());
     cluster.wait_until_replicated(3);
-    wait_for(&cluster, "0.2.0", "strong");
+    wait_for(&cluster, "0.3.0", "strong");
 
     let keys = write_during(&mut cluster, 0, |cluster| {
         cluster.cut(0, &[1, 2]);
@@ -86,20 +86,19 @@ fn the_default_mode_loses_nothing_with_a_node_that_is_isolated_and_then_killed()
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn a_cluster_with_the_old_default_becomes_strong_and_rejects_the_old_program() {
+fn an_upgraded_cluster_rejects_the_old_program() {
     let mut cluster = start_old(options());
     let keys = write_during(&mut cluster, 0, |cluster| {
         deploy(cluster, Program::New(&[]));
-        wait_for(cluster, "0.2.0", "strong");
+        wait_for(cluster, "0.3.0", "strong");
     });
-    assert!(cluster.node(0).log().contains("the mode changes from async to strong"));
 
     // The old program can't open a data directory, even after a kill, and leaves the directory usable.
     cluster.kill9(2);
     cluster.node_mut(2).other_version = Some(tumen_harness::old_program());
     cluster.launch(2);
     assert!(!cluster.node_mut(2).wait_for_end(PATIENCE).success());
-    assert!(cluster.node(2).log().contains("has format 4, this version reads format 3"));
+    assert!(cluster.node(2).log().contains("has format 5, this version reads format 4"));
     cluster.node_mut(2).other_version = None;
     cluster.launch(2);
     cluster.wait_until_settled();
@@ -109,46 +108,20 @@ fn a_cluster_with_the_old_default_becomes_strong_and_rejects_the_old_program() {
     cluster.node_mut(added).other_version = Some(tumen_harness::old_program());
     cluster.launch(added);
     wait_until("the old node is rejected", PATIENCE, || {
-        let is_told = cluster.node(added).log().contains("start node-4 with tumen 0.2.0 or later");
+        let is_told = cluster.node(added).log().contains("start node-4 with tumen 0.3.0 or later");
         check(is_told, || "its log has no reason".to_owned())
     });
 }
 
 #[test]
 #[ignore = "needs an earlier release: .ci/upgrades runs it"]
-fn a_deploy_stops_while_the_upgraded_nodes_have_generated_different_cookies() {
-    let mut cluster = start_old(options());
-    let cookie_of = |cluster: &Cluster, number: usize| cluster.node(number).state_dir().join("tumen/cookie");
-    let wait_for_probe = |cluster: &Cluster, text: &str| {
-        wait_until("the probe of the second node has its result", PATIENCE, || {
-            let args = ["ready", "--replicas", "all", "--http", &cluster.node(1).http];
-            let output = bare().args(args).output().unwrap();
-            let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            check(printed.contains(text) && output.status.success() == (text == "ready"), || printed.clone())
-        });
-    };
-    replace(&mut cluster, 0, Program::New(&[]));
-
-    cluster.terminate(1);
-    std::fs::write(cookie_of(&cluster, 1), "generated-by-another-user-of-this-machine").unwrap();
-    cluster.node_mut(1).other_version = None;
-    cluster.launch(1);
-    wait_for_probe(&cluster, "cookie from node-1 to this node");
-
-    std::fs::copy(cookie_of(&cluster, 0), cookie_of(&cluster, 1)).unwrap();
-    replace(&mut cluster, 1, Program::New(&[]));
-    wait_for_probe(&cluster, "ready");
-    replace(&mut cluster, 2, Program::New(&[]));
-    wait_for(&cluster, "0.2.0", "strong");
-}
-
-#[test]
-#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn a_cluster_that_chose_async_keeps_it() {
     let mut cluster = start_old(options().flags(&["--mode", "async"]));
+    // The mode is the cluster's, so it stays although the new nodes don't choose it.
+    (0..3).for_each(|number| cluster.node_mut(number).forget_flags(&["--mode"]));
     let keys = write_during(&mut cluster, 0, |cluster| {
         deploy(cluster, Program::New(&[]));
-        wait_for(cluster, "0.2.0", "async");
+        wait_for(cluster, "0.3.0", "async");
     });
     assert_kept(&cluster, &keys);
 }
@@ -159,14 +132,14 @@ fn a_manual_upgrade_can_be_rolled_back_until_the_command() {
     let mut cluster = start_old(options());
     let keys = write_during(&mut cluster, 0, |cluster| {
         deploy(cluster, MANUAL);
-        wait_for(cluster, "0.1.14", "async");
+        wait_for(cluster, "0.2.0", "strong");
         deploy(cluster, Program::Old);
         deploy(cluster, MANUAL);
-        wait_for(cluster, "0.1.14", "async");
+        wait_for(cluster, "0.2.0", "strong");
 
         let output = bare().args(["cluster", "upgrade", "--http", &cluster.node(0).http]).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stdout).contains("cluster version 0.2.0"), "{output:?}");
-        wait_for(cluster, "0.2.0", "strong");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("cluster version 0.3.0"), "{output:?}");
+        wait_for(cluster, "0.3.0", "strong");
     });
     assert_kept(&cluster, &keys);
 }
@@ -182,7 +155,7 @@ fn a_cluster_with_a_cookie_gets_encryption_by_one_deploy_and_can_go_back() {
         deploy(cluster, Program::New(&["--upgrade", "manual", "--encryption", "always"]));
         deploy(cluster, Program::Old);
         deploy(cluster, Program::New(&["--encryption", "always"]));
-        wait_for(cluster, "0.2.0", "strong");
+        wait_for(cluster, "0.3.0", "strong");
     });
     assert_kept(&cluster, &keys);
 }

@@ -99,9 +99,9 @@ fn pods_with_an_arbiter_upgrade_and_roll_back_under_load() {
     store(&cluster, "old");
 
     let keys = write_during(&mut cluster, 0, |cluster| {
-        deploy(cluster, MANUAL, "0.1.14");
-        deploy(cluster, Program::Old, "0.1.14");
-        deploy(cluster, MANUAL, "0.1.14");
+        deploy(cluster, MANUAL, "0.2.0");
+        deploy(cluster, Program::Old, "0.2.0");
+        deploy(cluster, MANUAL, "0.2.0");
     });
     assert_eq!(missing(&cluster, &keys), Vec::<String>::new());
     store(&cluster, "new");
@@ -111,7 +111,7 @@ fn pods_with_an_arbiter_upgrade_and_roll_back_under_load() {
     start_old_pods(&mut cluster);
     assert_stored(&cluster);
 
-    let keys = write_during(&mut cluster, 1, |cluster| deploy(cluster, Program::New(&[]), "0.2.0"));
+    let keys = write_during(&mut cluster, 1, |cluster| deploy(cluster, Program::New(&[]), "0.3.0"));
     assert_eq!(missing(&cluster, &keys), Vec::<String>::new());
     assert_stored(&cluster);
 }

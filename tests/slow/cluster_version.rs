@@ -1,8 +1,7 @@
-//! The cluster's version: when it is raised, whom it keeps out, and what becomes of the mode `async`.
+//! The cluster's version: when it is raised, and whom it keeps out.
 
 use tokio::time::sleep;
 use tumen::Builder;
-use tumen::admin::ClusterSetting;
 use tumen::cluster::UpgradePolicy;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
@@ -13,7 +12,7 @@ use crate::{SECOND, assert_fails};
 
 const KINDS: &[Kind] = &[Kind::Credits, Kind::Wallet];
 
-/// A node of 0.1.14, with its default mode.
+/// A node of 0.2.0, in a mode that is not the default.
 fn old(node: Builder) -> Builder {
     register(node, KINDS).announce_previous_release().mode(Mode::Async)
 }
@@ -52,7 +51,7 @@ async fn assert_reaches(cluster: &TestCluster, version: &str, mode: Mode) {
 async fn a_new_cluster_begins_at_this_version_and_rejects_an_older_node() {
     for program in [new, manual] {
         let cluster = TestCluster::new(3).seed(1).start(program).await;
-        assert_eq!(cluster.any_node().admin().cluster_version().unwrap(), "0.2.0");
+        assert_eq!(cluster.any_node().admin().cluster_version().unwrap(), "0.3.0");
         assert_eq!(cluster.any_node().snapshot().unwrap().users().spec.mode, Mode::Strong);
 
         cluster.deploy(|node| new(node).announce_previous_release());
@@ -64,29 +63,25 @@ async fn a_new_cluster_begins_at_this_version_and_rejects_an_older_node() {
 }
 
 #[tokio::test]
-async fn the_last_upgraded_node_raises_the_version_and_replaces_the_old_default_mode_once() {
+async fn the_last_upgraded_node_raises_the_version_and_keeps_the_mode() {
     let (cluster, mut sums) = old_cluster().await;
     cluster.deploy(new);
     for number in 0..2 {
         cluster.restart(number).await;
-        assert_reaches(&cluster, "0.1.14", Mode::Async).await;
+        assert_reaches(&cluster, "0.2.0", Mode::Async).await;
     }
     assert_fails(cluster.node(0).admin().upgrade_cluster().await, "a newer version of tumen on node-2");
 
     // A stopped member still counts.
     cluster.stop(2).await;
-    assert_reaches(&cluster, "0.1.14", Mode::Async).await;
+    assert_reaches(&cluster, "0.2.0", Mode::Async).await;
     cluster.restart(2).await;
-    assert_reaches(&cluster, "0.2.0", Mode::Strong).await;
+    assert_reaches(&cluster, "0.3.0", Mode::Async).await;
 
     sums.add_and_check(&cluster.any_node(), KINDS).await;
     cluster.crash_all().await;
     cluster.restart_all().await;
     sums.add_and_check(&cluster.any_node(), KINDS).await;
-
-    cluster.any_node().admin().set_cluster_setting(ClusterSetting::Mode(Mode::Async)).await.unwrap();
-    cluster.rolling_restart().await;
-    assert_reaches(&cluster, "0.2.0", Mode::Async).await;
     cluster.assert_invariants();
 }
 
@@ -95,7 +90,7 @@ async fn a_manual_upgrade_can_be_rolled_back_until_the_command() {
     let (cluster, mut sums) = old_cluster().await;
     for program in [manual, old, manual] {
         deploy(&cluster, program).await;
-        assert_reaches(&cluster, "0.1.14", Mode::Async).await;
+        assert_reaches(&cluster, "0.2.0", Mode::Async).await;
         sums.add_and_check(&cluster.any_node(), KINDS).await;
     }
     let (_, format) = HttpClient::of(&cluster).send("GET /cluster/format", "").await;
@@ -103,37 +98,10 @@ async fn a_manual_upgrade_can_be_rolled_back_until_the_command() {
 
     let node = cluster.any_node();
     assert!(node.admin().upgrade_cluster().await.unwrap().changed);
-    assert_eq!(node.admin().cluster_version().unwrap(), "0.2.0");
-    assert_reaches(&cluster, "0.2.0", Mode::Strong).await;
+    assert_eq!(node.admin().cluster_version().unwrap(), "0.3.0");
+    assert_reaches(&cluster, "0.3.0", Mode::Async).await;
     assert!(!node.admin().upgrade_cluster().await.unwrap().changed);
     sums.add_and_check(&node, KINDS).await;
-}
-
-#[tokio::test]
-async fn a_mode_that_a_member_chooses_stays() {
-    let (cluster, _) = old_cluster().await;
-    cluster.deploy(|node| new(node).mode(Mode::Async));
-    cluster.restart(0).await;
-    cluster.settle().await;
-
-    cluster.deploy(new);
-    for number in 1..3 {
-        cluster.restart(number).await;
-        cluster.settle().await;
-    }
-    assert_reaches(&cluster, "0.2.0", Mode::Async).await;
-}
-
-#[tokio::test]
-async fn a_mode_that_an_operator_has_chosen_stays() {
-    for modes in [&[Mode::Async][..], &[Mode::Sync, Mode::Async]] {
-        let (cluster, _) = old_cluster().await;
-        for mode in modes {
-            cluster.any_node().admin().set_cluster_setting(ClusterSetting::Mode(*mode)).await.unwrap();
-        }
-        deploy(&cluster, new).await;
-        assert_reaches(&cluster, "0.2.0", Mode::Async).await;
-    }
 }
 
 #[tokio::test]
@@ -152,7 +120,7 @@ async fn the_next_leader_completes_a_raise_that_has_begun() {
     drop(tokio::join!(node.admin().upgrade_cluster(), crash));
 
     cluster.restart(leader).await;
-    assert_reaches(&cluster, "0.2.0", Mode::Strong).await;
+    assert_reaches(&cluster, "0.3.0", Mode::Async).await;
     sums.add_and_check(&node, KINDS).await;
 }
 
@@ -164,7 +132,7 @@ async fn pods_that_restart_together_keep_the_version_that_the_operator_chose() {
         .start(|node| node.announce_previous_release().mode(Mode::Async))
         .await;
     deploy(&cluster, |node| node.upgrade(UpgradePolicy::Manual)).await;
-    for version in ["0.1.14", "0.2.0"] {
+    for version in ["0.2.0", "0.3.0"] {
         cluster.kill_all().await;
         cluster.restart_all().await;
         assert_reaches(&cluster, version, Mode::Strong).await;

@@ -17,7 +17,7 @@ async fn a_new_cluster_has_the_newest_format_and_needs_no_upgrade() {
         ("POST /cluster/upgrade", r#""changed":false"#),
         (
             "GET /cluster/format",
-            r#"{"format":3,"newest":3,"older_nodes":[],"advice":null,"cluster_version":"0.2.0"}"#,
+            r#"{"format":3,"newest":3,"older_nodes":[],"advice":null,"cluster_version":"0.3.0"}"#,
         ),
         ("GET /metrics", "\ntumen_data_format 3\n"),
     ] {

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::cluster::arbiter::is_copy_awaited;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{Boot, ClusterId, NodeBoot, NodeName, PartitionId};
@@ -241,15 +240,11 @@ impl PeerRequests {
         let Some(snapshot) = self.snapshots.newest().filter(|it| is_copy_awaited(it)) else { return Ok(()) };
         let awaited = Awaited { lineage: Lineage::from(&*snapshot), point, is_deletion };
         let is_caller = snapshot.member(self.me.node.as_str()).is_some_and(|it| it.info.is_caller());
-        let may_ask = snapshot.is_at(Release::V0_2_0);
-        if is_caller && !may_ask {
-            return Ok(());
-        }
 
         let mut failure = "the leader has not written it in time".to_owned();
         while let Some(leader) = self.snapshots.newest().map(|it| it.leader.clone()) {
             let left = deadline.saturating_duration_since(Instant::now());
-            if !may_ask || leader == self.me.node {
+            if leader == self.me.node {
                 break;
             }
             if left < 2 * RETRY_AFTER {

@@ -22,8 +22,7 @@ use tokio::time::Instant;
 use tumen_core::cluster::configuration::{
     CatchUp, Change, Configuration, ExpectedVersion, Followed, Invalid, Json, Key, Refused, Write, Written,
 };
-use tumen_core::cluster::consensus::control::{Command, CommandOutcome, ControlState};
-use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::consensus::control::{CommandOutcome, ControlState};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{ClusterId, ConfigVersion, NodeName};
@@ -326,12 +325,7 @@ impl ClusterConfig {
         if !self.identity.client_writes.begin_write() {
             return ConfigReply::NotLeader(None);
         }
-        let outcome = if self.view.snapshots.newest().is_some_and(|it| it.is_at(Release::V0_2_0)) {
-            self.write_queue.commit(consensus, &self.clock, write, deadline).await
-        } else {
-            consensus.commit(Command::Configure(write), deadline).await
-        };
-        match outcome {
+        match self.write_queue.commit(consensus, &self.clock, write, deadline).await {
             Ok(CommandOutcome::Configured(outcome)) => ConfigReply::Written(outcome),
             // The cluster is not bootstrapped yet.
             Ok(_) => ConfigReply::NotLeader(None),

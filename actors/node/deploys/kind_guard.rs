@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::deploys::stored_kinds::{
     DataKind, DataKinds, HiddenData, KindHistory, must_consult,
 };
@@ -135,19 +134,6 @@ fn verdict(parts: &NodeParts, peers: &[Greeting]) -> Verdict {
     let mut is_complete = true;
 
     for peer in peers.iter().filter(|peer| must_consult(&parts.identity.info, &peer.info)) {
-        // An older node doesn't tell which of its kinds have data, so all of them count.
-        if peer.info.release() < Release::V0_2_0 {
-            let announced = DataKind::announced_by(&peer.info);
-            history.had.extend(announced.iter().cloned());
-            let replicated = peer.replicated_kinds();
-            let can_have_data = |kind: &DataKind| match kind {
-                DataKind::Entity(_) => true,
-                DataKind::Worker(name) => replicated.workers().iter().any(|it| it.as_str() == name),
-            };
-            history.stored.extend(announced.into_iter().filter(can_have_data));
-            continue;
-        }
-
         let report = guard.reports.collect(|publisher| *publisher == peer.info.id).next();
         let report = report.map(|(_, report)| report).unwrap_or_default();
         is_complete &= report.answered.contains(&parts.id);

@@ -1,6 +1,5 @@
 //! What this node announces to the others: its kinds, its features, and how it was started.
 
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::member::Announcement;
 use tumen_core::cluster::membership::node_facts::NodeFacts;
 use tumen_core::cluster::membership::start_marks::Mark;
@@ -40,6 +39,6 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         labels: settings.labels.clone(),
         own_lease: settings.own_lease,
         loopback: settings.listens_on,
-        facts: (release >= Release::V0_2_0).then_some(NodeFacts { release, upgrade, chosen_mode }),
+        facts: Some(NodeFacts { release, upgrade, chosen_mode }),
     }
 }

@@ -45,8 +45,7 @@ impl Greeter {
             lease: self.lease,
             consistency: self.identity.consistency,
             admission: Some(*self.identity.admission.lock()),
-        }
-        .with_format();
+        };
         self.identity.lease.add_to(&mut greeting);
         match self.cluster_kinds.known().adopted() {
             Some(adopted) => greeting.with_kind_ids(adopted.cluster, &adopted.kind_ids),

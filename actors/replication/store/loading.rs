@@ -604,7 +604,7 @@ impl Reader {
             self.store.put_records_at_open(records, manifest.put(Batch::new()))
         };
         if is_first {
-            batch = self.store.put_journal_position(None, self.store.put_segments_format(batch));
+            batch = self.store.put_journal_position(None, batch);
         }
         self.store.write_blocking(&batch)?;
         // A crash or a power cut may have kept the files of a complete conversion.

@@ -107,7 +107,6 @@ impl Disk {
         if let Some(stored) = stored {
             // A restart may return to this state, so its files must stay even after a merge has replaced them (T2).
             self.named_files.insert(partition, number, stored);
-            batch = self.store.put_table_files_format(batch);
         }
         let state = StateRecord { number, len: parts.len() as u64 };
         for (chunk, bytes) in (0..).zip(parts.into_chunks(STATE_CHUNK_LEN)) {

@@ -50,14 +50,18 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
 /// Number of files in the largest circle under `entities`.
 const CIRCLE_MAX: usize = 4;
 
-/// For each crate: the files that may import a module `migrations`, also that of another crate. They load values.
+/// For each crate: the files that may import a module `migrations`, also that of another crate. They load values, or reject older nodes.
 const EDGES: [(&str, &str); 4] = [
-    ("core", "cluster/deploys/kinds.rs partitions/session/keys.rs"),
+    (
+        "core",
+        "cluster/deploys/admission.rs cluster/deploys/kinds.rs names/children/shards.rs \
+         names/children/shards/orders.rs partitions/session/keys.rs",
+    ),
     ("storage", "journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "node/assembly.rs replication/store/loading.rs replication/store/offline/logs.rs \
-         replication/store/setting_aside.rs replication/store/trimming.rs",
+        "node/assembly.rs node/deploys/older_nodes.rs replication/store/loading.rs replication/store/offline/logs.rs \
+         replication/store/setting_aside.rs replication/store/trimming.rs transport/opening.rs",
     ),
     ("src", "node/workers/message_names/keyed_calls.rs"),
 ];

@@ -6,6 +6,7 @@ use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::greeting::{Greeting, SettingMismatch};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{ClusterId, Version};
+use crate::migrations;
 
 /// What a node's newest snapshot requires of its peers. The default is that of a node without a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,7 +17,6 @@ struct Known {
     cluster: ClusterId,
     version: Version,
     oldest_admitted: Release,
-    has_newest_format: bool,
 }
 
 impl Admission {
@@ -29,43 +29,35 @@ impl Admission {
             cluster: snapshot.cluster,
             version: snapshot.version,
             oldest_admitted: snapshot.cluster_version().oldest_admitted,
-            has_newest_format: snapshot.records_newest_format(),
         });
     }
 
-    pub(crate) fn has_newest_format(self) -> bool {
-        self.0.is_some_and(|known| known.has_newest_format)
-    }
-
-    /// Returns whether the cluster admits nodes that are older than this release. `None` if the node knows no cluster.
-    pub fn admits_before(self, release: Release) -> Option<bool> {
-        self.0.map(|known| known.oldest_admitted < release)
-    }
-
-    /// Returns the cluster's version if it keeps this peer out. A member of a newer snapshot passes, because the raise
-    /// may have been abandoned while this node was away.
+    /// Returns the release that this peer would need, if it is too old. A member of a newer snapshot passes, because the
+    /// version may have changed while this node was away.
     pub fn version_above(self, peer: &Greeting) -> Option<Release> {
         let known = self.0?;
         let is_ahead =
             peer.member_of.as_ref().is_some_and(|it| it.id == known.cluster && it.version > known.version);
-        (!is_ahead && peer.info.release() < known.oldest_admitted).then_some(known.oldest_admitted)
+        // An older node would keep an unraised cluster open to nodes that can't read what this one writes.
+        let required = if self.is_unraised() { Release::V0_3_0 } else { known.oldest_admitted };
+        (!is_ahead && peer.info.release() < required).then_some(required)
+    }
+
+    fn is_unraised(self) -> bool {
+        self.0.is_some_and(|known| known.oldest_admitted < Release::V0_2_0)
     }
 
     /// Returns why the sender of `ours` rejects a peer for its version. The reason is phrased as a mismatch of settings,
     /// because every version logs those.
     pub(crate) fn rejection(self, ours: &Greeting, peer: &Greeting) -> Option<SettingMismatch> {
-        if let Some(mismatch) = peer.outdated_version() {
-            return Some(mismatch);
+        if peer.info.release() < Release::V0_2_0 {
+            return Some(migrations::outdated_node());
         }
 
-        // The peer's own format doesn't matter if it will take over that of this node's cluster.
-        let peer_joins = ours.would_be_joined_by(peer);
-        let gets_newest_format = peer_joins && self.has_newest_format();
-        if !gets_newest_format && let Some(mismatch) = peer.outdated_format() {
-            return Some(mismatch);
+        let release = self.version_above(peer).filter(|_| ours.would_be_joined_by(peer))?;
+        if self.is_unraised() {
+            return Some(migrations::unraised_node());
         }
-
-        let release = self.version_above(peer).filter(|_| peer_joins)?;
         Some(SettingMismatch {
             setting: "the version of tumen".to_owned(),
             ours: format!("{release} or later"),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The command that raises the cluster's version. In 0.1.14 it switches a cluster to the newest format.
+/// The command that raises the cluster's version.
 pub const UPGRADE_COMMAND: &str = "tumen cluster upgrade";
 
 /// Format of a cluster's log entries, state snapshots and files.

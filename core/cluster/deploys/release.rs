@@ -9,23 +9,26 @@ use crate::ids::NodeName;
 /// A release of tumen. Older ones compare as less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Release {
-    /// The oldest release that can be a peer. It announces no facts.
+    /// This release, or an older one. It announces no facts and is no peer, but stored snapshots name its nodes.
     V0_1_14,
-    /// Announces its release, and knows the [cluster's version](super::version).
+    /// The oldest release that can be a peer.
     V0_2_0,
+    /// The gate for every stored or sent form that 0.2.0 can't read.
+    V0_3_0,
 }
 
 impl Release {
     /// The release of this build.
-    pub const CURRENT: Self = Self::V0_2_0;
+    pub const CURRENT: Self = Self::V0_3_0;
 
-    const ALL: [Self; 2] = [Self::V0_1_14, Self::V0_2_0];
+    const ALL: [Self; 3] = [Self::V0_1_14, Self::V0_2_0, Self::V0_3_0];
 
     /// The stored and sent form, with three decimal digits for each part: 0.1.14 is 1,014.
     pub(crate) const fn number(self) -> u64 {
         match self {
             Self::V0_1_14 => 1_014,
             Self::V0_2_0 => 2_000,
+            Self::V0_3_0 => 3_000,
         }
     }
 

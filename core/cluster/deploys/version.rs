@@ -1,12 +1,13 @@
 //! The cluster's version: the one gate for everything that an older release can't read.
 //!
 //! ```text
-//!  0.1.14 ─ all members run 0.2.0 ─▶ raising ─ all have applied that ─▶ 0.2.0
-//!  a rollback works                  0.1.14 is rejected                 new forms are stored and sent
+//!  0.2.0 ─ all members run 0.3.0 ─▶ raising ─ all have applied that ─▶ 0.3.0
+//!  a rollback works                 0.2.0 is rejected                  new forms are stored and sent
 //! ```
 //!
-//! Each snapshot records the version. In the step between, each node marks its data directory, so that 0.1.14 can't open
-//! the directory by the time that any node writes something new.
+//! Each snapshot records the version. In the step between, each node marks its data directory, so that 0.2.0 can't open
+//! the directory by the time that any node writes something new. For stored snapshots with an older version, see
+//! [`crate::migrations`].
 
 use bytes::BytesMut;
 
@@ -29,8 +30,8 @@ pub struct ClusterVersion {
 }
 
 impl ClusterVersion {
-    /// The version of a cluster whose snapshots record none.
-    pub const UNRAISED: Self = Self { release: Release::V0_1_14, oldest_admitted: Release::V0_1_14 };
+    /// The version of a cluster that nodes of the previous release may join.
+    pub const PREVIOUS: Self = Self { release: Release::V0_2_0, oldest_admitted: Release::V0_2_0 };
     /// The version of this build.
     pub const CURRENT: Self = Self { release: Release::CURRENT, oldest_admitted: Release::CURRENT };
 

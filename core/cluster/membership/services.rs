@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  a node announces     kv   child:mail   +tables   +caller   +entities=cart/user   +labels=gpu,ssd   +own-lease=…   +loopback=…   +node=…
-//!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…   +requires=…   +cluster=…  on the first member
+//!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…   +cluster=…  on the first member
 //! ```
 //!
 //! Released versions read these spellings, so they never change, and only this file knows them. Every version stores and
@@ -17,7 +17,6 @@ use smallvec::SmallVec;
 
 use crate::cluster::consensus::lease::{Origin, Setting};
 use crate::cluster::deploys::kinds::KindIdTable;
-use crate::cluster::deploys::release::Release;
 use crate::cluster::deploys::version::ClusterVersion;
 use crate::cluster::membership::labels::Labels;
 use crate::cluster::membership::loopback::Loopback;
@@ -43,10 +42,10 @@ const LEASE: &str = "+lease=";
 const FORMAT: &str = "+format=";
 const KINDS: &str = "+kinds=";
 const LOSSES: &str = "+losses=";
-const REQUIRES: &str = "+requires=";
 const CLUSTER: &str = "+cluster=";
 
-/// The 47 abilities by which 0.1.14 recognises a node that it can work with. The list never changes.
+/// The 47 abilities of 0.1.14. 0.2.0 and [`crate::migrations`] take a node without them for an older one. The list never
+/// changes.
 const FEATURES: &str = "named-fields recovery cluster-settings node-orders call-chains control-bypass state-frames \
     catch-up kind-names key-notes restore-pause movable-ids tables relays table-files repairs supervision trees \
     lease-setting singletons effect-control batches grace index-samples cast-runs shards kept-state copy-parts mover \
@@ -289,14 +288,6 @@ impl Snapshot {
         self.members.first().and_then(|first| first.info.value(FORMAT)) == Some(NEWEST_FORMAT)
     }
 
-    /// Gives the members of the following snapshot the records that only 0.1.14 reads: the format, and what the data
-    /// requires of even older nodes.
-    pub(crate) fn pass_on_records(&self, next: &mut [Member]) {
-        record_newest_format(next);
-        let required = find_record(self, REQUIRES).filter(|_| !self.is_at(Release::V0_2_0));
-        record_on_first(next.iter_mut().map(|member| &mut member.info), REQUIRES, required);
-    }
-
     /// The cluster's version.
     pub fn cluster_version(&self) -> ClusterVersion {
         let record = self.members.first().and_then(|first| from_hex(first.info.value(CLUSTER)?));
@@ -307,8 +298,8 @@ impl Snapshot {
 impl ClusterVersion {
     /// Records the version on the first member, and removes any other record.
     pub fn record_in(self, members: &mut [Member]) {
-        let record = (self != Self::UNRAISED).then(|| to_hex(&self.encode()));
-        record_on_first(members.iter_mut().map(|member| &mut member.info), CLUSTER, record.as_deref());
+        let record = to_hex(&self.encode());
+        record_on_first(members.iter_mut().map(|member| &mut member.info), CLUSTER, Some(&record));
     }
 }
 
@@ -372,7 +363,7 @@ impl Loss {
     }
 }
 
-/// Records format 3 on the first member. Without the record, 0.1.14 would write format 2.
+/// Records format 3 on the first member. A snapshot without the record counts as one in format 2.
 pub fn record_newest_format(members: &mut [Member]) {
     record_on_first(members.iter_mut().map(|member| &mut member.info), FORMAT, Some(NEWEST_FORMAT));
 }

@@ -22,7 +22,7 @@
 //! | Which nodes are members? | `KnownNodes`, `Probes`, `Silence`, `Window` and `DepartureTracker`, combined in `members` |
 //! | Where do replicas go, and which one leads? | `Strategies`, `further_replicas`, `Primaries`, `RebalanceFollowUp` |
 //! | May a partition move yet? | `FirstMove`, `Grantor`, `PendingDraft`, `LateReleases` |
-//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `VersionRaise`, `KindRecords` |
+//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `VersionRaise`, `KindRecords` |
 //! | What is being committed? | `Proposals` |
 
 mod ask_error;

@@ -22,7 +22,7 @@ use crate::cluster::configuration::{Configuration, Inherited};
 use crate::cluster::consensus::control::{BootstrapRecord, ControlState};
 use crate::cluster::consensus::lease;
 use crate::cluster::membership::greeting::ClusterSummary;
-use crate::cluster::membership::member::{Member, NodeInfo, Status};
+use crate::cluster::membership::member::{Member, NodeInfo, Status, record_newest_format};
 use crate::cluster::membership::sides;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Snapshot};
@@ -243,8 +243,8 @@ impl ControlState {
         };
 
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
-        previous_snapshot.pass_on_records(&mut members);
-        previous_snapshot.cluster_version().record_in(&mut members);
+        record_newest_format(&mut members);
+        previous_snapshot.cluster_version().without_outdated_nodes().record_in(&mut members);
         if let Some(lease) = lease::Setting::recorded_in(previous_snapshot) {
             lease.record_in(&mut members);
         }

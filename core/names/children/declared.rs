@@ -14,8 +14,6 @@
 //! A name is created as soon as one member declares it. Any change waits until all members have stated their programs, and
 //! agree. For example, a rolling deploy that changes a singleton's arguments restarts the singleton after the last node is
 //! replaced. A [`trial`] reverts a change with which no instance works, and an operator can [`pause`] any name.
-//!
-//! A node of 0.1.14 states no program. While it is a member, its own keepers are in charge of changes.
 
 mod changes;
 pub mod pause;

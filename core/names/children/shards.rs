@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{SetCommand, Step, next_steps, validate_order, validate_request};
 pub(super) use self::orders::{purge_from, retire, set_count};
-pub use self::stored::is_guard;
+pub use crate::migrations::is_guard;
 use crate::names::children::ending::Register;
 use crate::names::children::records::{self, Records};
 use crate::names::children::specification::is_same_child;

@@ -1,5 +1,4 @@
-//! The stored form of an error, in which a [`Failure`] is one text. 0.1.14 also sends this form, to a node that is
-//! missing from its snapshot.
+//! The stored form of an error, in which a [`Failure`] is one text.
 //!
 //! A rejection by the runtime has a fixed text, or a marker as its suffix. Any other text gains a leading space if it
 //! looks like one of those.

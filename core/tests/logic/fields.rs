@@ -1,4 +1,4 @@
-//! Tagged fields, and the header of a call in both its forms.
+//! Tagged fields, and the header of a call.
 
 use std::collections::BTreeMap;
 
@@ -137,13 +137,11 @@ fn a_nested_call_inherits_only_the_unknown_fields_of_the_chain() {
 }
 
 #[test]
-fn a_chain_in_the_nested_form_is_read() {
-    let header = CallHeader { chain: chain(&["cart/ann".into()], "ann"), ..CallHeader::default() };
-    let message = MessageId(u64::from_be_bytes(*b"tumen.cc"));
-
-    let released = b"\x07\0\0\0\0\0\0\0\x04\x12\0\0\0trace identity ann\x0f\0\0\0trace state a=1\
-        \x3d\0\0\0trace 00-00000000000000000000000000000001-0000000000000002-01\x08\0\0\0cart/ann";
-    let mut body = Bytes::from_static(released);
-    assert!((0..body.len()).all(|end| nested::unwrap(message, &mut body.slice(..end)).is_err()));
-    assert_eq!(nested::unwrap(message, &mut body), Ok((MESSAGE, header)));
+fn the_chain_of_a_published_message_is_read() {
+    let released = Bytes::from_static(
+        b"\0traced\0\x04\x12\0\0\0trace identity ann\x0f\0\0\0trace state a=1\
+        \x3d\0\0\0trace 00-00000000000000000000000000000001-0000000000000002-01\x08\0\0\0cart/ann",
+    );
+    assert!((0..released.len()).all(|end| nested::unwrap_published(&released.slice(..end)).is_none()));
+    assert_eq!(nested::unwrap_published(&released), Some((chain(&["cart/ann".into()], "ann"), &b""[..])));
 }

@@ -72,11 +72,9 @@ pub struct Restored {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConsistentSnapshot {
-    /// Id of the point-in-time copy that the backup reads. If the cluster has nodes of an older version, the
-    /// id is `null` as long as no durable message was ever sent.
-    pub cut: Option<u64>,
-    /// `true` if the copy is a consistent snapshot of all data. If the cluster has nodes of an older version,
-    /// the copy covers only the entities and their messages.
+    /// Id of the point-in-time copy that the backup reads.
+    pub cut: u64,
+    /// Always `true`: the copy is a consistent snapshot of all data. The command of 0.2.0 reads the field.
     #[serde(default)]
     pub is_one_moment: bool,
 }

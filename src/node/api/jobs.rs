@@ -160,10 +160,6 @@ impl Admin<'_> {
     async fn set_paused(&self, name: &Name, is_paused: bool) -> Result<Job> {
         self.changeable_job(name).await?;
         self.order_job(name, JobOrder::SetPaused(is_paused)).await?;
-        // A primary of 0.1.14 doesn't resume the job's set with the job.
-        if !is_paused && self.find_job(name)?.is_paused && self.shard_set(name.to_string()).is_some() {
-            self.resume_shards(name.to_string()).await?;
-        }
 
         let deadline = Instant::now() + self.node.config().start_deadline;
         loop {

@@ -216,14 +216,14 @@ impl Admin<'_> {
         self.node.snapshot().map(|snapshot| snapshot.format())
     }
 
-    /// Returns the cluster's version, such as `0.2.0`, or `None` if this node doesn't know a snapshot yet. The cluster
+    /// Returns the cluster's version, such as `0.3.0`, or `None` if this node doesn't know a snapshot yet. The cluster
     /// stores nothing that this version of tumen can't read.
     pub fn cluster_version(self) -> Option<String> {
         self.node.snapshot().map(|snapshot| snapshot.cluster_version().release.to_string())
     }
 
-    /// Raises the cluster's version to that of its nodes, and switches to the newest data format, as
-    /// `tumen cluster upgrade` does. You need this only with the setting `upgrade = "manual"`. Requests continue meanwhile.
+    /// Raises the cluster's version to that of its nodes, as `tumen cluster upgrade` does.
+    /// You need this only with the setting `upgrade = "manual"`. Requests continue meanwhile.
     /// **The upgrade cannot be undone**: afterwards the cluster rejects nodes with an older version.
     ///
     /// # Errors
@@ -264,7 +264,7 @@ impl Admin<'_> {
 
 async fn request_upgrade(cluster: &ClusterClient) -> Result<UpgradeOutcome> {
     let snapshot = cluster.snapshot().ok_or(AskError::NoPlan)?;
-    // A leader of 0.1.14 would accept the request without raising the version.
+    // An older leader would accept the request without raising the version to this node's.
     let older = snapshot.members_before(Release::CURRENT);
     if !older.is_empty() {
         return Err(AskError::OlderNodes(older).into());

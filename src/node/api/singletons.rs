@@ -81,14 +81,7 @@ impl Node {
         }
 
         self.partition_client().check_not_restoring()?;
-        match self.names().pause(name, self.config().call_deadline).await {
-            Err(NameFailure::Refused(Refused::NotFound(_))) if self.declarations().known().has_old_member => {
-                Err(Error::runtime_rejection(format!(
-                    "the singleton {name} can't be paused while a node runs tumen 0.1.14; nothing changed; finish the upgrade"
-                )))
-            }
-            paused => paused.explained(self.runtime()),
-        }
+        self.names().pause(name, self.config().call_deadline).await.explained(self.runtime())
     }
 
     /// Returns false only if it is certain that no member declares the child with this name.

@@ -18,7 +18,6 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tumen_actors::topics::PublishAcks;
 use tumen_actors::{call_chain, task};
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::topics::{self, Overflow};
 use tumen_core::encoding::Encoding;
 use tumen_core::topics::{PublishReport, Retention, TopicInfo};
@@ -127,15 +126,6 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         Ok(topic_traces::wrap(encode_value(value, Encoding::Named)?))
     }
 
-    /// Nodes of an earlier version can't read which actor has retained a value.
-    fn retention(&self) -> Retention {
-        let is_raised = self.node.snapshot().is_some_and(|snapshot| snapshot.is_at(Release::V0_2_0));
-        match call_chain::retainer() {
-            Some(retainer) if is_raised => Retention::ByActor(retainer),
-            _ => Retention::ByNode,
-        }
-    }
-
     fn publish_value(
         &self,
         value: &T,
@@ -143,7 +133,11 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     ) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
         // A retained value outlives its trace.
         let written = if retain { store_value(value) } else { self.encode(value) };
-        let retention = if retain { self.retention() } else { Retention::None };
+        let retention = if retain {
+            call_chain::retainer().map_or(Retention::ByNode, Retention::ByActor)
+        } else {
+            Retention::None
+        };
         let node = self.node.clone();
         let name = self.name.clone();
         async move {

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_actors::crashes::build_id;
 use tumen_actors::task;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::names::children::commands::MemberFacts;
 use tumen_core::names::children::declared::{DeclaredWork, Facts, Program, Programs, Reconciler, Step};
 use tumen_core::names::{Name, Reason};
@@ -41,7 +40,7 @@ pub(crate) struct Declarations {
 #[derive(Serialize, Deserialize)]
 struct Statement {
     by: NodeBoot,
-    /// The names with the hashes of their declarations, for the keepers of 0.1.14.
+    /// Always empty. 0.2.0 requires the field.
     singletons: Vec<(Name, u64)>,
     /// Tells the builds of the program apart.
     build: String,
@@ -67,8 +66,8 @@ impl Statement {
 impl Declarations {
     pub(crate) fn new(cluster: ClusterClient, release: Option<String>, work: Vec<DeclaredWork>) -> Self {
         let by = cluster.runtime().id().clone();
-        let singletons = work.iter().map(hashes::entry_of).collect();
-        let statement = Statement { by, singletons, build: format!("{:016x}", build_id()), release, work };
+        let build = format!("{:016x}", build_id());
+        let statement = Statement { by, singletons: Vec::new(), build, release, work };
         Self {
             cluster,
             statement: serde_json::to_vec(&statement).expect("text and numbers"),
@@ -102,9 +101,7 @@ impl Declarations {
         let mut others = self.others.lock();
         others.retain(|boot, _| snapshot.names(boot));
         for member in snapshot.members.iter().filter(|member| member.status.may_serve()) {
-            if member.info.release() < Release::V0_2_0 {
-                programs.has_old_member = true;
-            } else if let Some(program) = others.get(member.id()) {
+            if let Some(program) = others.get(member.id()) {
                 programs.known.push(Arc::clone(program));
             } else if *member.id() != self.own.boot {
                 programs.awaits_member = true;
@@ -117,19 +114,13 @@ impl Declarations {
     /// Requests the programs that this node is missing, and returns all that it knows then.
     pub(crate) async fn collect(&self) -> Programs {
         let members = self.cluster.snapshot().map(|snapshot| snapshot.members.clone()).unwrap_or_default();
-        let stating =
-            members.iter().filter(|it| it.status.may_serve() && it.info.release() >= Release::V0_2_0);
+        let stating = members.iter().filter(|it| it.status.may_serve());
         task::join_all(stating.map(|member| self.program_of(member.id()))).await;
         self.known()
     }
 
     /// Returns whether a boot has this node's build, declarations and setting `release`. `None`: it doesn't respond.
     pub(crate) async fn has_same_release(&self, boot: &NodeBoot) -> Option<bool> {
-        let snapshot = self.cluster.snapshot()?;
-        if *boot != self.own.boot && snapshot.member(boot.node.as_str())?.info.release() < Release::V0_2_0 {
-            return Some(false);
-        }
-
         let other = self.program_of(boot).await?;
         let is_alike = |own: &DeclaredWork| {
             other.work.get(&own.name).is_some_and(|work| hashes::entry_of(work) == hashes::entry_of(own))

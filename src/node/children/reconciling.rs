@@ -288,8 +288,7 @@ fn set_aliases(node: &Node) {
 /// Tells the mover which members declare each job in the form that runs.
 fn set_job_hosts(node: &Node, programs: &Programs) {
     let mut hosts = SortedMap::new();
-    // Nothing is known about the forms on a node of 0.1.14.
-    for program in programs.known.iter().filter(|_| !programs.has_old_member) {
+    for program in &programs.known {
         for work in program.work.values().filter(|work| work.job.is_some()) {
             let of_kind: &mut Vec<_> = hosts.entry(work.spec.kind.clone()).or_default();
             if work.is_set() == node.shard_client().sets.get(&work.name).is_some() {

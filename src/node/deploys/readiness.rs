@@ -9,7 +9,6 @@ use tumen_actors::node::{NotReady, Uninformed};
 use tumen_core::cluster::placement::coordinator::CreatePolicy;
 use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addresses};
 
-use super::generated_cookies::unconnected_upgraded_node;
 use super::read_only_workers::read_only_worker;
 use super::rollout_blockers::{Rollout, failing_worker};
 use crate::config::Config;
@@ -125,11 +124,6 @@ impl Readiness {
 
         if probe.all_replicas {
             let runtime = self.cluster.runtime();
-            if self.config.cookie.is_none()
-                && let Some(reason) = unconnected_upgraded_node(runtime)
-            {
-                return Some(reason);
-            }
             if let Err(reason) = runtime.complete() {
                 return Some(reason.to_string());
             }

@@ -2,7 +2,6 @@
 //! `removed_workers` deletes the state of a worker.
 
 use tumen_core::cluster::deploys::programs::PartitionKind;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::deploys::stored_kinds::DataKind;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::table::entities::WORKER_KIND;
@@ -51,9 +50,6 @@ fn check_deletable(snapshot: &Snapshot, kind: &DataKind) -> Result<()> {
         }
         DataKind::Worker(name) if name == KV_KIND => {
             "deploy a program that has the key-value store, and delete its keys"
-        }
-        DataKind::Worker(_) if !snapshot.is_at(Release::V0_2_0) => {
-            "retry once the cluster's version is 0.2.0; see `tumen cluster upgrade`"
         }
         _ => return Ok(()),
     };

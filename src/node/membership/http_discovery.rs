@@ -23,13 +23,13 @@ use tumen_core::ClusterName;
 use tumen_core::cluster::transport::reachability::{DialAttempts, UnreachableAddress};
 use tumen_core::sorting::SharedSort;
 use ureq::Agent;
-use ureq::http::{Response, StatusCode};
+use ureq::http::Response;
 
 use crate::config::{Address, Config, Value};
 use crate::https;
 use crate::node::security::secrets::Secrets;
 
-use crate::reports::cluster::{Cluster, ClusterAddress};
+use crate::reports::cluster::ClusterAddress;
 use crate::reports::error::ErrorBody;
 
 /// Timeout for the lookup of an interface's name. Resolvers repeat a lost query after 5 s.
@@ -63,8 +63,6 @@ struct RequestContext {
     scheme: &'static str,
     secrets: Secrets,
     cluster: ClusterName,
-    /// The distance from this node's HTTP port to its cluster port.
-    port_distance: Option<u16>,
     slots: Arc<Semaphore>,
     clock: Clock,
 }
@@ -98,11 +96,6 @@ impl HttpDiscovery {
             scheme: config.http_scheme(),
             secrets: secrets.clone(),
             cluster: config.cluster.clone(),
-            port_distance: config
-                .http
-                .address()
-                .map(|http| config.listen.0.port.wrapping_sub(http.port))
-                .filter(|distance| *distance != 0),
             slots: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
             clock: Clock::system(),
         };
@@ -218,27 +211,7 @@ impl RequestContext {
     /// # Errors
     /// The reason of the failure, as part of a sentence.
     fn request_addresses(&self, interface: &Address) -> Result<Vec<String>, String> {
-        let response = self.get(interface, "/cluster/address")?;
-        let (there, mut addresses) = match response.status() {
-            // A node of 0.1.14 shows its port only for a token, so assume that its ports are arranged like this node's.
-            StatusCode::UNAUTHORIZED => {
-                let distance = self
-                    .port_distance
-                    .ok_or("the node runs 0.1.14 and requires a token, add its cluster port to --join")?;
-                return Ok(vec![
-                    Address::new(interface.host.clone(), interface.port.wrapping_add(distance)).to_string(),
-                ]);
-            }
-            StatusCode::NOT_FOUND => {
-                let cluster: Cluster = read_json(self.get(interface, "/cluster")?)?;
-                (cluster.name, cluster.nodes.into_iter().map(|node| node.address).collect())
-            }
-            _ => {
-                let ClusterAddress { name, address } = read_json(response)?;
-                (name, vec![address])
-            }
-        };
-
+        let ClusterAddress { name: there, address } = read_json(self.get(interface, "/cluster/address")?)?;
         if there != self.cluster.as_str() {
             let here = &self.cluster;
             return Err(format!(
@@ -246,22 +219,22 @@ impl RequestContext {
             ));
         }
 
-        addresses.extend(shared_name(interface, &addresses));
-        Ok(addresses)
+        let shared = shared_name(interface, &address);
+        Ok([address].into_iter().chain(shared).collect())
     }
 }
 
 /// Returns the name of an interface with the cluster port, if the name stands for several nodes. A request reaches only one
 /// of them, which may be this node.
-fn shared_name(interface: &Address, nodes: &[String]) -> Option<String> {
+fn shared_name(interface: &Address, address: &str) -> Option<String> {
     let hosts: Vec<SocketAddr> = (interface.host.as_str(), interface.port).to_socket_addrs().ok()?.collect();
     if hosts.len() < 2 || interface.is_loopback() {
         return None;
     }
 
     // The addresses of a load balancer belong to no node.
-    let mut nodes = nodes.iter().filter_map(|node| node.parse::<SocketAddr>().ok());
-    let node = nodes.find(|node| hosts.iter().any(|host| host.ip() == node.ip()))?;
+    let node =
+        address.parse::<SocketAddr>().ok().filter(|node| hosts.iter().any(|host| host.ip() == node.ip()))?;
     Some(format!("{}:{}", interface.host, node.port()))
 }
 

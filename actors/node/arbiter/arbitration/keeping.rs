@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::arbiter::{ArbiterConcern, CopyProblem, CopyStatus, has_outsiders};
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::names::arbiter::cluster_copy::{ClusterCopy, CopyPoint};
@@ -129,7 +128,7 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
             continue;
         };
 
-        seal(&parts, copy_client).await;
+        seal(copy_client).await;
 
         // The check also finds a dead connection before a change needs it.
         if let Some(last) = &stored
@@ -180,11 +179,8 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
     }
 }
 
-/// Seals the copy once the cluster can't go back to 0.1.14, which couldn't open it.
-async fn seal(parts: &NodeParts, copy_client: &CopyClient) {
-    if parts.view.snapshots.newest().is_some_and(|it| it.is_at(Release::V0_2_0))
-        && let Err(err) = copy_client.store.seal().await
-    {
+async fn seal(copy_client: &CopyClient) {
+    if let Err(err) = copy_client.store.seal().await {
         tracing::debug!(why = %err, "copy of the children not sealed for the present cookies, retrying");
     }
 }
@@ -301,7 +297,7 @@ async fn try_storing(
     }
 
     if outlook != Outlook::Continues && awaited.is_empty() {
-        seal(parts, copy_client).await;
+        seal(copy_client).await;
     }
     let mut fetched = copy_client.store.read().await?;
     let (mut next, is_news, reason) = match fetched.copy.take_if(|it| it.holder == local_copy.holder) {

@@ -8,8 +8,6 @@
 //! AES-256-GCM. The data key is random, and the others are derived with HKDF from a cookie and the random salt. So no key is
 //! used twice, and the nonce can be constant.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use data_encoding::BASE64;
@@ -29,24 +27,17 @@ pub(super) struct Seal {
     cookies: Cookies,
     /// The cookies that this node has accepted, newest last. A reload may drop the only one that opens the stored copy.
     known: Mutex<Vec<Cookie>>,
-    /// False while 0.1.14 may be the next to read the copy.
-    has_begun: AtomicBool,
 }
 
 impl Seal {
     pub(super) fn new(cookies: Cookies) -> Self {
-        Self { known: Mutex::new(cookies.accepted().to_vec()), cookies, has_begun: AtomicBool::new(false) }
-    }
-
-    /// Seals all texts from now on.
-    pub(super) fn begin(&self) {
-        self.has_begun.store(true, Ordering::Relaxed);
+        Self { known: Mutex::new(cookies.accepted().to_vec()), cookies }
     }
 
     /// Returns the cookies that shall open a new text. None: it stays plain. A generated cookie is left out, because it is
     /// lost together with the node's disk, which the copy has to outlive.
     pub(super) fn recipients(&self) -> Vec<Cookie> {
-        if self.cookies.is_generated() || !self.has_begun.load(Ordering::Relaxed) {
+        if self.cookies.is_generated() {
             return Vec::new();
         }
         let mut accepted = self.cookies.accepted().to_vec();
@@ -99,10 +90,7 @@ impl Seal {
             let data_key = keys.chunks(WRAPPED_LEN).find_map(|wrapped| {
                 cookies.iter().find_map(|cookie| decrypt(derive(cookie, salt)?, wrapped))
             })?;
-            let frame = decrypt(key_of(&data_key)?, content)?;
-            // Its writer's cluster had raised its version.
-            self.begin();
-            Some(BASE64.encode(&frame))
+            Some(BASE64.encode(&decrypt(key_of(&data_key)?, content)?))
         })
     }
 }
@@ -149,9 +137,7 @@ mod tests {
     const TEXT: &str = "tumen-copy=?|tumen-copy=2 00000000000000aa,1,9,1:00000000000000bb aGVhZA==|tumen-part=1 00000000000000bb cGFydA==";
 
     fn seal_of(cookies: &[&str]) -> Seal {
-        let seal = Seal::new(Cookies::new(cookies.iter().map(|it| Cookie::new(it.as_bytes())).collect()));
-        seal.begin();
-        seal
+        Seal::new(Cookies::new(cookies.iter().map(|it| Cookie::new(it.as_bytes())).collect()))
     }
 
     #[test]
@@ -175,13 +161,5 @@ mod tests {
         let sealed = seal.close(TEXT);
         seal.cookies.replace(vec![Cookie::new(b"new")]);
         assert_eq!(seal_of(&["new"]).open(&seal.close(&seal.open(&sealed))), TEXT);
-    }
-
-    #[test]
-    fn texts_stay_plain_until_sealing_begins() {
-        let seal = Seal::new(Cookie::new(b"cookie").into());
-        assert_eq!(seal.close(TEXT), TEXT);
-        seal.open(&seal_of(&["cookie"]).close(TEXT));
-        assert_ne!(seal.close(TEXT), TEXT);
     }
 }

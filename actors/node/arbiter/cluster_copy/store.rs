@@ -150,15 +150,9 @@ impl Store {
         Ok(has_all)
     }
 
-    /// Seals the texts that this node writes from now on.
-    pub(crate) fn begin_sealing(&self) {
-        self.places.seal.begin();
-    }
-
-    /// Seals all texts from now on. Stored ones are written again whenever this node's cookies have changed, so that they
+    /// Seals the stored texts again whenever this node's cookies have changed, so that they
     /// outlive the previous cookie. Their ids and contents stay, so at worst another writer has to retry.
     pub(crate) async fn seal(&self) -> Result<(), CopyFailure> {
-        self.begin_sealing();
         let recipients = self.places.seal.recipients();
         if *self.sealed_for.lock() == recipients {
             return Ok(());

@@ -71,7 +71,7 @@ async fn say(address: &str, bytes: &[u8]) -> Vec<u8> {
 fn opening(lane: u8) -> Vec<u8> {
     let mut bytes = b"tumen\n".to_vec();
     bytes.extend_from_slice(&PROTOCOL.to_le_bytes());
-    bytes.extend_from_slice(&[lane, 0]);
+    bytes.extend_from_slice(&[lane, 1]);
     bytes.extend_from_slice(&[9; 40]);
     bytes
 }
@@ -104,6 +104,11 @@ async fn hostile_bytes_close_the_connection_and_disturb_nobody() {
     let rejected = say(&address, &statement(3, &[0; 35])).await;
     assert!(rejected.len() > 50, "a refusal came back");
     lab.until("a", "log", |log| log.ends_with("refused Cookie by us")).await;
+    // A version before 0.2.0 makes no offer of encryption.
+    let mut outdated = opening(1);
+    outdated[9] = 0;
+    let rejected = say(&address, &outdated).await;
+    assert!(String::from_utf8_lossy(&rejected).contains("older than 0.2.0"), "{rejected:?}");
     // A port scan or an abandoned connection doesn't count as hostile.
     for part in [0, 20] {
         let mut stream = TcpStream::connect(&address).await.expect("somebody listens");

@@ -329,11 +329,6 @@ impl NewFile {
         Ok(())
     }
 
-    /// Deletes the file.
-    pub(crate) fn remove(self) -> Result<(), CliError> {
-        fs::remove_file(&self.path).map_err(file_error(&self.path))
-    }
-
     /// Completes the file.
     pub(crate) fn finish(self) -> Result<FileInfo, CliError> {
         // Other tools reject a file without any gzip member.

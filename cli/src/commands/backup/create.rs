@@ -87,12 +87,6 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
         Ok(Manifest { settings, ..written })
     })?;
 
-    if !manifest.is_one_moment {
-        eprintln!(
-            "warning: this backup is NOT a consistent snapshot, and has no idempotency keys, because the cluster has an \
-             older data format. Stop your writers before a backup, or run `tumen cluster upgrade`"
-        );
-    }
     if !args.record_later
         && let Err(err) = record(client, &manifest)
     {
@@ -332,14 +326,11 @@ fn write(
     for name in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
         targets.push(Target { name, is_kind: false, file: archive.file(&format!("{name}.jsonl.gz"))? });
     }
-    let is_one_moment = reader.write_all(&targets)?;
+    reader.write_all(&targets)?;
 
     let mut files = Vec::new();
     for Target { name, is_kind, file } in targets {
-        if name == KEYS && !is_kind && !is_one_moment {
-            // The format of such a backup has no keys.
-            file.remove()?;
-        } else if is_kind {
+        if is_kind {
             files.push(FileInfo { kind: Some(name.to_owned()), ..file.finish()? });
         } else {
             files.push(FileInfo { subject: Some(name.to_owned()), ..file.finish()? });
@@ -351,7 +342,7 @@ fn write(
         cluster: contents.cluster.clone(),
         id: contents.id.clone(),
         partitions,
-        is_one_moment,
+        is_one_moment: true,
         mode: contents.mode.clone(),
         without: args.without.clone(),
         files,

@@ -1,4 +1,4 @@
-//! `tumen cluster upgrade`: raises the cluster's version, and switches to the newest data format.
+//! `tumen cluster upgrade`: raises the cluster's version.
 
 use tumen::__cli::shapes::{ClusterFormat, ClusterUpgraded};
 
@@ -28,12 +28,7 @@ fn with_version(format: u32, cluster_version: Option<&str>) -> String {
 
 fn upgrade_text(done: &ClusterUpgraded) -> String {
     let format = with_version(done.format, done.cluster_version.as_deref());
-    if done.cluster_version.is_none() {
-        format!(
-            "the data format is {format}; the contacted node runs 0.1.14, so the cluster's version was not raised; after \
-             you have upgraded all nodes, `tumen status` shows whether you need this command again"
-        )
-    } else if done.changed {
+    if done.changed {
         format!("the data format is {format}; nodes with an older version of tumen are rejected")
     } else {
         format!("the data format is already {format}; nothing was changed")

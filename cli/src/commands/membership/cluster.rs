@@ -30,8 +30,8 @@ pub(crate) enum ClusterCommand {
     ///
     /// You need this command if a node has the setting `upgrade = "manual"`. Until you run it, the cluster stores nothing
     /// that the previous version of tumen can't read, so you can roll back. Afterwards the cluster rejects older nodes, and
-    /// older versions can't open its data directories. The command also switches to the newest data format. Requests
-    /// continue meanwhile. `tumen status` shows the cluster's version.
+    /// older versions can't open its data directories. Requests continue meanwhile.
+    /// `tumen status` shows the cluster's version.
     ///
     /// The command fails while any member has an older version, even if that member is stopped. It is safe to run the
     /// command again.

@@ -1,14 +1,13 @@
 //! Facts that are encoded in [`Greeting::modes`], disguised as kinds that no program has. A node ignores those that it
 //! doesn't know.
 
-use crate::cluster::deploys::admission::Admission;
 use crate::cluster::deploys::kinds::{Adopted, KindIdTable};
 use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::recovery::store_rollback::KnownStores;
 use crate::ids::{Boot, ClusterId, Kind, StoreId};
 use crate::storage::StoreMark;
 
-/// Shows that the sender's newest snapshot has format 3.
+/// An entry that 0.2.0 sends, and only its older peers read.
 const FORMAT_ENTRY: &str = "tumen.format:3";
 /// Prefix of the entries that carry the table of kind ids.
 const KIND_IDS_PREFIX: &str = "tumen.kinds:";
@@ -20,19 +19,6 @@ const MARK_PREFIX: &str = "tumen:store";
 const MARKS_MAX: usize = 400;
 
 impl Greeting {
-    /// Adds that the sender's newest snapshot has format 3, if it has.
-    #[must_use]
-    pub fn with_format(mut self) -> Self {
-        if self.admission.is_some_and(Admission::has_newest_format) {
-            self.modes.extend(Kind::new(FORMAT_ENTRY).ok().map(|entry| (entry, None)));
-        }
-        self
-    }
-
-    pub(crate) fn shows_newest_format(&self) -> bool {
-        self.modes.iter().any(|(kind, _)| kind.as_str() == FORMAT_ENTRY)
-    }
-
     /// Adds the numbering of the sender's cluster.
     #[must_use]
     pub fn with_kind_ids(mut self, cluster: ClusterId, kind_ids: &KindIdTable) -> Self {

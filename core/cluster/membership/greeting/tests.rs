@@ -7,6 +7,7 @@ use crate::cluster::membership::member::{Announcement, Status};
 use crate::cluster::membership::node_facts::NodeFacts;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::UpgradePolicy;
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Boot, GroupId, NodeBoot};
 use crate::partitioner::Partitioner;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
@@ -234,53 +235,73 @@ fn two_clusters_that_neither_can_drop_reject_each_other() {
     }
 }
 
-#[test]
-fn a_node_before_0_1_14_learns_how_to_upgrade() {
+fn node_of(release: Option<Release>) -> Greeting {
     let mut peer = greeting("b", 1);
-    peer.info.services = services(None);
-    peer.info.services.retain(|entry| entry != "+letter-identities");
-    let ours = Greeting { admission: Some(Admission::default()), ..greeting("a", 1) };
-    let reason = ours.check_peer(&peer).unwrap_err().to_string();
-    assert!(reason.contains("upgrade b and all other nodes to 0.1.14 first"), "{reason}");
+    peer.info.services = services(release);
+    peer
+}
+
+fn snapshot_at(version: ClusterVersion) -> Snapshot {
+    let members = [(boot("a", 1), Status::Up), (boot("b", 1), Status::Up)];
+    let mut snapshot = test_snapshot(5, &members, &[(GroupId::Users, vec![(vec![0], 1)])]);
+    version.record_in(&mut snapshot.members);
+    snapshot
+}
+
+fn member_under(snapshot: &Snapshot) -> Greeting {
+    let mut admission = Admission::default();
+    admission.handle_snapshot(snapshot);
+    Greeting { admission: Some(admission), ..greeting("a", 1) }
+}
+
+fn previous_release_in(snapshot: &Snapshot, version: Version) -> Greeting {
+    let summary = ClusterSummary {
+        id: snapshot.cluster,
+        bootstrapped_at: UnixMillis(0),
+        generation: Generation::ZERO,
+        version,
+        members: 2,
+        stranded: false,
+        has_client_data: true,
+    };
+    Greeting { member_of: Some(summary), ..node_of(Some(Release::V0_2_0)) }
 }
 
 #[test]
-fn a_cluster_of_0_1_14_is_accepted_only_in_format_3() {
+fn a_node_before_0_2_0_learns_how_to_upgrade() {
     let ours = Greeting { admission: Some(Admission::default()), ..greeting("a", 1) };
-    let mut peer = greeting("b", 1);
-    peer.info.services = services(None);
-    peer.member_of = Some(ClusterSummary {
-        id: ClusterId(1),
-        bootstrapped_at: UnixMillis(0),
-        generation: Generation::ZERO,
-        version: Version::ZERO,
-        members: 3,
-        stranded: false,
-        has_client_data: true,
-    });
-    assert_eq!(ours.check_peer(&peer), Ok(()), "without a snapshot, it can't know its format");
-
-    Mark::LeaseRecorded.add_to(&mut peer.info);
-    let reason = ours.check_peer(&peer).unwrap_err().to_string();
-    assert!(reason.contains("run `tumen cluster upgrade` against b"), "{reason}");
-
-    peer.modes.push((Kind::new("tumen.format:3").unwrap(), None));
-    assert_eq!(ours.check_peer(&peer), Ok(()));
+    let reason = ours.check_peer(&node_of(None)).unwrap_err().to_string();
+    assert!(reason.contains("run tumen 0.2.0 on all nodes"), "{reason}");
 }
 
 #[test]
 fn a_cluster_that_raises_its_version_tells_an_older_node_how_to_join() {
-    let mut snapshot =
-        test_snapshot(1, &[(boot("a", 1), Status::Up)], &[(GroupId::Users, vec![(vec![0], 1)])]);
-    ClusterVersion::UNRAISED.raising().record_in(&mut snapshot.members);
-    let mut admission = Admission::default();
-    admission.handle_snapshot(&snapshot);
-    let member = Greeting { admission: Some(admission), ..greeting("a", 1) };
+    let peer = node_of(Some(Release::V0_2_0));
+    assert_eq!(member_under(&snapshot_at(ClusterVersion::PREVIOUS)).check_peer(&peer), Ok(()));
 
-    let mut peer = greeting("b", 1);
-    peer.info.services = services(None);
+    let member = member_under(&snapshot_at(ClusterVersion::PREVIOUS.raising()));
     let reason = member.check_peer(&peer).unwrap_err().to_string();
-    assert!(reason.contains("start b with tumen 0.2.0 or later"), "{reason}");
-
+    assert!(reason.contains("start b with tumen 0.3.0 or later"), "{reason}");
     assert_eq!(member.check_peer(&greeting("b", 1)), Ok(()));
+}
+
+#[test]
+fn a_node_with_unraised_data_accepts_an_older_node_only_with_a_newer_snapshot() {
+    let snapshot = snapshot_at(ClusterVersion::UNRAISED);
+    let member = member_under(&snapshot);
+    assert_eq!(member.check_peer(&greeting("b", 1)), Ok(()));
+    assert_eq!(member.check_peer(&previous_release_in(&snapshot, snapshot.version.next())), Ok(()));
+
+    let reason =
+        member.check_peer(&previous_release_in(&snapshot, snapshot.version)).unwrap_err().to_string();
+    assert!(reason.contains("`tumen cluster upgrade`"), "{reason}");
+}
+
+#[test]
+fn only_a_recent_snapshot_shows_that_a_cluster_is_unraised() {
+    let unraised = snapshot_at(ClusterVersion::UNRAISED);
+    let peer = previous_release_in(&unraised, unraised.version);
+    assert!(unraised.runs_unraised_on(&peer));
+    assert!(!snapshot_at(ClusterVersion::PREVIOUS).runs_unraised_on(&peer));
+    assert!(!unraised.runs_unraised_on(&previous_release_in(&unraised, unraised.version.next())));
 }

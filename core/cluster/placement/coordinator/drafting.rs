@@ -518,7 +518,7 @@ impl Coordinator {
             return Vec::new();
         }
 
-        snapshot.pass_on_records(&mut next.members);
+        record_newest_format(&mut next.members);
         self.next_version(snapshot, &next.members).record_in(&mut next.members);
         let lease = self.lease_change.next(now.moment, &self.grantor, &next.members);
         lease.record_in(&mut next.members);

@@ -11,7 +11,6 @@ use super::replicas::strategies::Preview;
 use super::{Action, Coordinator, Now};
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::InSyncUpdate;
-use crate::cluster::deploys::release::Release;
 use crate::cluster::health::margin::{Exit, Facts};
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::replication::replica_set::{LossNotAccepted, SealProgress};
@@ -198,15 +197,11 @@ impl Coordinator {
     /// Raises the cluster's version on request, if that is still necessary. See [`Self::has_upgrade_ended`].
     ///
     /// # Errors
-    /// A node that is about to become a member is too old. Nothing changed.
+    /// A member, or a node that is about to become one, is too old. Nothing changed.
     pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
-
-        // A node of 0.1.14 sends this request to switch the format, which needs nothing further.
-        if snapshot.oldest_release() >= Release::CURRENT {
-            self.version_raise.request(snapshot, &self.known_nodes)?;
-        }
+        self.version_raise.request(snapshot, &self.known_nodes)?;
         Ok(self.decide(now))
     }
 

@@ -63,7 +63,7 @@ impl Review<'_> {
     fn continue_trial(&mut self, trial: Trial, present: &Version, is_agreed: bool, is_set: bool) -> Step {
         let is_reverted = matches!(trial.stage, Stage::Reverted(_) | Stage::Rejected(_));
         if !present.matches(trial.target()) {
-            // A rollback may have begun, or a node of 0.1.14 may have taken charge.
+            // A rollback may have begun.
             let may_apply = is_agreed || (is_reverted && self.facts.programs.are_complete());
             return if may_apply { self.apply(present, trial.target(), is_set) } else { Step::Rest };
         }

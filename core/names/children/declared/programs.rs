@@ -67,8 +67,6 @@ pub struct Programs {
     pub known: Vec<Arc<Program>>,
     /// True if a member has not stated its program yet.
     pub awaits_member: bool,
-    /// True if a member runs 0.1.14.
-    pub has_old_member: bool,
 }
 
 impl DeclaredWork {
@@ -114,7 +112,7 @@ impl DeclaredWork {
 impl Programs {
     /// Returns whether the programs of all members are known.
     pub const fn are_complete(&self) -> bool {
-        !self.awaits_member && !self.has_old_member
+        !self.awaits_member
     }
 
     /// Returns the known declarations of a name, that of the oldest boot first.

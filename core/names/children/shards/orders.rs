@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::stored::{guard_removal, is_guard, parked};
+use super::stored::parked;
 use super::{
     COUNT_MAX, Mapping, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes,
 };
+use crate::migrations::{guard_removal, is_guard};
 use crate::names::children::ending::{self, Cause};
 use crate::names::children::specification::is_same_child;
 use crate::names::children::{jobs, permanently_failed};

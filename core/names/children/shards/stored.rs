@@ -1,19 +1,13 @@
 //! The stored form of a set of shards.
-//!
-//! A set with another mapping than [`Mapping::Ranges`] may have a *guard*: a child with the set's name that never starts.
-//! 0.1.14 creates it. This version only hides the guard, and removes it with its set.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding;
 use crate::ids::Kind;
+use crate::names::Specification;
 use crate::names::children::shards::{Mapping, Record};
-use crate::names::registry::directory::Change;
-use crate::names::{Directory, Name, Reason, Specification};
 
-/// The kind of a guard.
-const KIND: &str = "tumen.set-needs-0.1.9";
 /// A kind that no node can start.
 const PARKED: &str = "tumen.parked-shard";
 
@@ -38,18 +32,6 @@ impl Record {
         };
         encoded.expect("plain data").into()
     }
-}
-
-/// Returns whether a child is a guard.
-pub fn is_guard(spec: &Specification) -> bool {
-    spec.kind.as_str() == KIND
-}
-
-/// Returns the change that removes the guard of a set, if it has one.
-pub(crate) fn guard_removal(directory: &Directory, set: &Name) -> Option<Change> {
-    let claim = directory.get(set)?;
-    let released = Change::Released { name: set.clone(), claim_number: claim.number, reason: Reason::Normal };
-    is_guard(&claim.child()?.spec).then_some(released)
 }
 
 /// Returns the specification with which a shard keeps its name, but runs on no version. `None`: it has that already.

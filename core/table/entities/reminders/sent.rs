@@ -1,4 +1,4 @@
-//! A reminder in a message between nodes. That form has no field for a plan, because 0.1.14 reads it too.
+//! A reminder in a message between nodes. That form has no field for a plan, and 0.2.0 reads it too.
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};

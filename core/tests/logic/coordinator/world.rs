@@ -13,6 +13,7 @@ use tumen_core::cluster::consensus::lease::{self, Holder, Release, Reply, Reques
 use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::membership::member::Announcement;
 use tumen_core::cluster::membership::member::{NodeInfo, Zone};
+use tumen_core::cluster::membership::node_facts::NodeFacts;
 use tumen_core::cluster::placement::coordinator::{
     Action, Config, Coordinator, LaggingReplicas, Now, UnreadableReplicas,
 };
@@ -169,13 +170,16 @@ impl World {
 
     pub(crate) fn start(&mut self, n: usize) -> NodeBoot {
         self.boots += 1;
+        let Config { release, upgrade, chosen_mode, .. } = self.config;
+        let facts = Some(NodeFacts { release, upgrade, chosen_mode });
         let info = NodeInfo {
             id: NodeBoot::new(name(n), Boot(self.boots)),
             address: format!("127.0.0.1:{}", 7000 + n),
             http: None,
             zone: n.checked_rem(self.zones).map(|zone| Zone(format!("zone-{zone}").into())),
             weight: self.weight,
-            services: Announcement { loopback: Some(machine()), ..Announcement::default() }.into_services(),
+            services: Announcement { loopback: Some(machine()), facts, ..Announcement::default() }
+                .into_services(),
             protocol: 1,
         };
         let id = info.id.clone();

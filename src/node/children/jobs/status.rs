@@ -75,7 +75,7 @@ pub enum JobState {
     /// A restore, or a pause of all background work, keeps the function from beginning. An invocation that had begun
     /// before the pause may continue.
     Held,
-    /// The job has no child, because a node of 0.1.14 has terminated the child.
+    /// The job has no child, because a version before 0.2.0 has terminated the child.
     Stopped,
     /// No member declares the job any more.
     Undeclared,

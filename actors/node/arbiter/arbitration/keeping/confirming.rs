@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::arbiter::CopyProblem;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 
@@ -31,9 +30,6 @@ pub(super) async fn confirm(
     let waits = &parts.runtime.names.peers().copy_waits;
     let Some(snapshot) = parts.view.snapshots.newest() else { return sleep(CHECK_EVERY).await };
     let lineage = Lineage::from(&*snapshot);
-    if snapshot.is_at(Release::V0_2_0) {
-        copy_client.store.begin_sealing();
-    }
     let_renewal_pass(parts, arbitration, lineage).await;
 
     let mut points = waits.points_of(lineage);

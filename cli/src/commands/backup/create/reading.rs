@@ -8,10 +8,9 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use tumen::__cli::shapes::{ConsistentSnapshot, EndOfRecords, ErrorBody, Gaps, MissingData};
 use tumen_core::PartitionId;
-use tumen_core::entities::WORKER_KIND;
 use tumen_core::wire::stable_hash;
 
-use super::{CONCURRENCY, KEYS};
+use super::CONCURRENCY;
 use crate::commands::backup::archive::{CHUNK_LEN, NewFile, next_line};
 use crate::commands::backup::missing::Missing;
 use crate::commands::client::{CliError, Client, encoded};
@@ -42,28 +41,24 @@ pub(super) struct Target<'a> {
 }
 
 impl Reader<'_> {
-    /// Fills the files from one snapshot of the data. Returns whether that snapshot is consistent, which it isn't while a
-    /// cluster of 0.1.14 is in data format 2. Such a cluster needs a backup before its upgrade.
-    pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
+    /// Fills the files from one consistent snapshot of the data.
+    pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<(), CliError> {
         let client = self.client;
         let without = self.missing.unserved();
         let path = format!("/backup/cuts?without={without}");
         let taken: ConsistentSnapshot =
             client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes(&path, b"")?.value;
 
+        let query = format!("&cut={}&without={without}", taken.cut);
         let write = |target: &Target<'_>| {
             self.bar.set_message(target.name.to_owned());
-            let snapshot = taken.cut.filter(|_| taken.is_one_moment || target.name == WORKER_KIND);
-            let query = snapshot.map(|id| format!("&cut={id}&without={without}")).unwrap_or_default();
             match target.name {
                 kind if target.is_kind => self.write_kind(kind, &query, &target.file),
-                KEYS if snapshot.is_none() => Ok(()),
                 subject => self.copy(&format!("/backup/{subject}?gaps=true{query}"), &target.file),
             }
         };
-        let Some(id) = taken.cut else { return targets.iter().try_for_each(write).map(|()| false) };
 
-        let path = &format!("/backup/cuts/{id}");
+        let path = &format!("/backup/cuts/{}", taken.cut);
         let (is_reading, ended) = mpsc::channel::<()>();
         let written = std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -79,7 +74,7 @@ impl Reader<'_> {
 
         // Otherwise the copies expire.
         drop(client.delete(path));
-        written.map(|()| taken.is_one_moment)
+        written
     }
 
     /// Backs up the partitions of one kind, several in parallel. The file has them in order, so that unchanged data gives

@@ -1,12 +1,10 @@
 //! Raises the [cluster's version](crate::cluster::deploys::version) once all members run this release.
 //!
-//! A cluster that has the mode `async` only because that was the default becomes `strong` between the two steps. No
-//! rollback is possible by then, and the second step is the record that the change needn't be made again.
+//! A cluster that was never raised to 0.2.0 takes that step first, whatever its settings say. See [`crate::migrations`].
 
 use std::time::Duration;
 
 use crate::cluster::configuration::Configuration;
-use crate::cluster::configuration::settings::operator_chose_mode;
 use crate::cluster::consensus::control::BootstrapRecord;
 use crate::cluster::consensus::lease::SnapshotId;
 use crate::cluster::deploys::release::Release;
@@ -16,7 +14,7 @@ use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::UpgradePolicy;
 use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
-use crate::cluster::placement::snapshot::{Mode, Snapshot};
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Generation, NodeName};
 use crate::time::MonotonicTime;
 
@@ -29,8 +27,8 @@ const MODE_RETRY_EVERY: Duration = Duration::from_secs(60);
 pub(crate) struct VersionRaise {
     /// True if an operator has asked this leader for the raise, and no snapshot has begun it.
     is_requested: bool,
-    /// The first snapshot in which this node saw the raise that is in progress.
-    begun_in: Option<SnapshotId>,
+    /// The target of the raise that is in progress, and the first snapshot in which this node saw that raise.
+    begun_in: Option<(Release, SnapshotId)>,
     /// Earliest time for the next attempt to change the mode.
     mode_change_due: MonotonicTime,
 }
@@ -53,9 +51,8 @@ impl VersionRaise {
             || members.iter().any(|member| member.info.shows(Mark::Arbiter));
         let waits = may_continue && members.iter().any(|member| waits_for_operator(&member.info));
 
-        if !waits && members.iter().all(|member| is_current(&member.info)) {
-            ClusterVersion::CURRENT.record_in(members);
-        }
+        let is_raised = !waits && members.iter().all(|member| is_current(&member.info));
+        if is_raised { ClusterVersion::CURRENT } else { ClusterVersion::PREVIOUS }.record_in(members);
     }
 
     /// This node no longer leads in the term of the request.
@@ -66,10 +63,9 @@ impl VersionRaise {
     /// This snapshot was applied.
     pub(crate) fn handle_snapshot(&mut self, snapshot: &Snapshot) {
         let version = snapshot.cluster_version();
+        self.begun_in.take_if(|(target, _)| !version.is_raising() || *target != version.oldest_admitted);
         if version.is_raising() {
-            self.begun_in.get_or_insert(snapshot.into());
-        } else {
-            self.begun_in = None;
+            self.begun_in.get_or_insert((version.oldest_admitted, snapshot.into()));
         }
 
         let has_begun = version.oldest_admitted == Release::CURRENT;
@@ -111,8 +107,8 @@ impl VersionRaise {
 
     /// Returns whether the leader should change the mode to `strong` now. If so, the attempt counts as begun.
     pub(crate) fn begin_mode_change(&mut self, moment: MonotonicTime, now: Situation<'_>) -> bool {
-        let is_due = moment >= self.mode_change_due && self.is_known_to_all(now) && has_old_default_mode(now);
-        if !is_due || now.is_changing_setting {
+        let is_due = moment >= self.mode_change_due && self.may_settle_mode(now);
+        if !is_due || !now.snapshot.has_old_default_mode(now.configuration) {
             return false;
         }
         self.mode_change_due = moment + MODE_RETRY_EVERY;
@@ -125,21 +121,33 @@ impl VersionRaise {
         if version.release == Release::CURRENT {
             return version;
         }
+        if version.release < Release::V0_2_0 {
+            let is_done = self.may_settle_mode(now) && !now.snapshot.has_old_default_mode(now.configuration);
+            return if is_done { ClusterVersion::PREVIOUS } else { version.without_outdated_nodes() };
+        }
         // An older node may have joined at the same moment, or have led before the others knew that they reject it.
         if !members.iter().all(|member| is_current(&member.info)) {
-            return ClusterVersion::UNRAISED;
+            return ClusterVersion::PREVIOUS;
         }
 
         if !version.is_raising() {
             return if self.is_wanted(now) { version.raising() } else { version };
         }
-        let is_done = self.is_known_to_all(now) && !has_old_default_mode(now) && !now.is_changing_setting;
-        if is_done { ClusterVersion::CURRENT } else { version }
+        if self.is_known_to_all(now) { ClusterVersion::CURRENT } else { version }
+    }
+
+    /// Returns whether the raise to 0.2.0 waits only for the mode. A member before 0.2.0 doesn't show the mode that it
+    /// chooses.
+    fn may_settle_mode(&self, now: Situation<'_>) -> bool {
+        !now.snapshot.is_at(Release::V0_2_0)
+            && now.snapshot.oldest_release() >= Release::V0_2_0
+            && self.is_known_to_all(now)
+            && !now.is_changing_setting
     }
 
     /// Returns whether a raise is in progress, and every serving member has applied its first step.
     fn is_known_to_all(&self, now: Situation<'_>) -> bool {
-        self.begun_in.is_some_and(|first| now.nodes.all_applied(now.snapshot, first))
+        self.begun_in.is_some_and(|(_, first)| now.nodes.all_applied(now.snapshot, first))
     }
 }
 
@@ -159,14 +167,4 @@ fn older_nodes(snapshot: &Snapshot, nodes: &KnownNodes) -> Vec<NodeName> {
     older.sort();
     older.dedup();
     older
-}
-
-/// Returns whether the mode is `async`, although neither a member's settings nor an operator ask for a weak mode.
-fn has_old_default_mode(now: Situation<'_>) -> bool {
-    let chooses_weak_mode = |member: &Member| {
-        member.info.facts().and_then(|facts| facts.chosen_mode).is_some_and(|mode| mode != Mode::Strong)
-    };
-    now.snapshot.users().spec.mode == Mode::Async
-        && !now.snapshot.members.iter().any(chooses_weak_mode)
-        && !operator_chose_mode(now.configuration)
 }
