@@ -15,10 +15,10 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::{maintenance_timer, task};
 
 /// Interval at which an actor with a due timer checks whether its node has a lease again.
-pub(crate) const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
+pub const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The alarm of one actor. At most one of its messages is in the mailbox.
-pub(crate) struct Alarm {
+pub struct Alarm {
     sender: Arc<Sender>,
     waker: Waker,
     sleep: Option<Pin<Box<Sleep>>>,
@@ -53,20 +53,20 @@ impl Alarm {
     }
 
     /// The context for futures that wake the actor.
-    pub(crate) const fn context(&self) -> Context<'_> {
+    pub const fn context(&self) -> Context<'_> {
         Context::from_waker(&self.waker)
     }
 
     /// Call this when the actor receives the alarm's message. The actor must set the alarm again if it needs another
     /// message.
-    pub(crate) fn handle_received(&mut self) {
+    pub fn handle_received(&mut self) {
         self.sender.is_sent.swap(false, Ordering::AcqRel);
         self.sleep = None;
         self.upkeep = None;
     }
 
     /// Sends the message now. It queues behind the messages that are already in the mailbox.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.waker.wake_by_ref();
     }
 
@@ -80,7 +80,7 @@ impl Alarm {
     }
 
     /// Like `set_for_timer`, for work that continues while an operator has paused timers.
-    pub(crate) fn set_for_work(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
+    pub fn set_for_work(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
         let Some(due) = due else { return };
         if lease_guard.allows_timers_at(lease_guard.now()) || due > Instant::now() + LEASE_CHECK_EVERY {
             self.set(Some(due));
@@ -92,7 +92,7 @@ impl Alarm {
     }
 
     /// Sends the message after `wait` has passed on the [`maintenance_timer`] clock, or earlier.
-    pub(crate) fn set_on_maintenance_timer(&mut self, wait: Duration) {
+    pub fn set_on_maintenance_timer(&mut self, wait: Duration) {
         let at = maintenance_timer::now() + wait;
         if self.upkeep.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
@@ -108,7 +108,7 @@ impl Alarm {
     }
 
     /// Sends the message at this time or earlier.
-    pub(crate) fn set(&mut self, at: Option<Instant>) {
+    pub fn set(&mut self, at: Option<Instant>) {
         let is_earlier = |at: &Instant| self.sleep.as_ref().is_none_or(|sleep| *at < sleep.deadline());
         let Some(at) = at.filter(is_earlier) else { return };
         let mut sleep = Box::pin(tokio::time::sleep_until(at));

@@ -3,7 +3,7 @@
 //! trace.
 
 mod causes;
-pub(crate) mod nested;
+pub mod nested;
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ pub(crate) fn as_part_of<F: Future>(
 }
 
 /// Runs the code of an actor's instance with this fencing token.
-pub(crate) fn fenced<F: Future>(fence: u128, code: F) -> impl Future<Output = F::Output> {
+pub fn fenced<F: Future>(fence: u128, code: F) -> impl Future<Output = F::Output> {
     FENCE.scope(fence, code)
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn delays_stop_of(actor: &ActorLabel) -> bool {
 
 /// Returns the span of the handler that is running, if it is traced.
 #[inline]
-pub(crate) fn current_trace() -> Option<TraceContext> {
+pub fn current_trace() -> Option<TraceContext> {
     HANDLER.try_with(|(_, callers)| callers.trace().cloned()).ok()?
 }
 
@@ -111,7 +111,7 @@ pub fn without_actors() -> CallChain {
 /// Runs a query. A query makes no calls, so only the client's identity is put in scope. Without an identity, this costs
 /// nothing.
 #[inline]
-pub(crate) fn answering<T>(callers: &CallChain, query: impl FnOnce() -> T) -> T {
+pub fn answering<T>(callers: &CallChain, query: impl FnOnce() -> T) -> T {
     if callers.identity().is_none() {
         return query();
     }
@@ -119,7 +119,7 @@ pub(crate) fn answering<T>(callers: &CallChain, query: impl FnOnce() -> T) -> T 
 }
 
 /// Runs a handler of `actor`. `callers` are the actors that are waiting for the handler.
-pub(crate) fn scope<F: Future>(
+pub fn scope<F: Future>(
     actor: ActorLabel,
     mut callers: CallChain,
     handler: F,

@@ -92,7 +92,7 @@ pub fn current() -> Option<Caller> {
 
 /// Runs a handler with this caller in scope, and records the changes that the handler makes outside its actor.
 #[inline]
-pub(crate) fn scope<F: Future + Unpin>(
+pub fn scope<F: Future + Unpin>(
     caller: Option<Caller>,
     changes: &mut HandlerChanges,
     mut handler: F,

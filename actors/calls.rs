@@ -16,6 +16,7 @@
 //! A short burst of casts doesn't wake an idle thread (`actors/calls/cast_bursts.rs`).
 
 pub mod body;
+pub mod built_in;
 pub mod call_durations;
 pub(crate) mod call_ids;
 pub(crate) mod cast_bursts;
@@ -25,7 +26,7 @@ pub mod cluster_kinds;
 pub mod delivery;
 pub(crate) mod drop_reason;
 mod errors;
-pub(crate) mod export_parts;
+pub mod export_parts;
 pub(crate) mod inbox;
 pub mod invariant_monitor;
 pub mod kept_reply;

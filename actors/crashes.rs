@@ -59,7 +59,7 @@ pub(crate) struct Process {
 
 /// Selects the polls that are recorded. All polls of a suspect are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Noting {
+pub enum Noting {
     /// Record every poll, because the runtime retries this work forever.
     Always,
     /// Record a limited number of polls, because a caller is waiting, and retries only until its deadline.
@@ -94,7 +94,7 @@ impl Crashes {
     }
 
     /// Checks and attributes code that doesn't wait.
-    pub(crate) fn run<T>(&self, work: &Work<'_>, code: impl FnOnce() -> T) -> Result<T, Suspension> {
+    pub fn run<T>(&self, work: &Work<'_>, code: impl FnOnce() -> T) -> Result<T, Suspension> {
         self.check(work)?;
         match self.attribute(work, || Poll::Ready(code())) {
             Poll::Ready(output) => Ok(output),
@@ -104,13 +104,13 @@ impl Crashes {
 
     /// Returns whether any work may have to be recorded or rejected.
     #[inline]
-    pub(crate) fn is_alert(&self) -> bool {
+    pub fn is_alert(&self) -> bool {
         self.shared.is_noting.load(Ordering::Relaxed) || self.has_verdicts()
     }
 
     /// Like [`Self::attribute`], for a node on which `is_alert` is true.
     #[cold]
-    pub(crate) fn note<T>(&self, work: &Work<'_>, noting: Noting, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+    pub fn note<T>(&self, work: &Work<'_>, noting: Noting, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
         let is_suspect = self.has_verdicts() && self.shared.verdicts.load().suspects(work);
         let process = match self.process() {
             Some(process) if is_suspect || self.takes_note(noting) => Some(process),
@@ -127,19 +127,19 @@ impl Crashes {
     }
 
     /// Returns whether this work is a suspect whose turn has not come.
-    pub(crate) fn holds_suspect(&self, work: &Work<'_>) -> bool {
+    pub fn holds_suspect(&self, work: &Work<'_>) -> bool {
         let turn = self.shared.verdicts.load().turn_of(work);
         turn.is_some_and(|turn| self.ask_caution(|caution, now| caution.holds_suspect(now, turn)))
     }
 
     /// See [`Caution::holds_interrupted`].
-    pub(crate) fn holds_interrupted(&self, due: UnixMillis, led_since: MonotonicTime) -> bool {
+    pub fn holds_interrupted(&self, due: UnixMillis, led_since: MonotonicTime) -> bool {
         self.process().is_some_and(|process| !process.has_disk)
             && self.ask_caution(|caution, now| caution.holds_interrupted(now, due, led_since))
     }
 
     /// Forgets the findings about matching work: immediately on this node, and soon on the other nodes.
-    pub(crate) fn forget(&self, is_meant: impl Fn(&Work<'_>) -> bool) {
+    pub fn forget(&self, is_meant: impl Fn(&Work<'_>) -> bool) {
         self.update(|findings| findings.forget(is_meant));
     }
 

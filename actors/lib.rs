@@ -6,7 +6,7 @@
 //! ├ Membership               gossip
 //! ├ PubSub                   the cluster's own topics
 //! ├ AssignmentCoordinator    creates snapshots, on the leader
-//! ├ PartitionManager         ─ PartitionWorker × n, EntityWorker × n
+//! ├ PartitionManager         ─ PartitionWorker × n, and the extension's worker × n
 //! ├ Router
 //! ├ Registry                 names that this node's actors hold
 //! ├ DistributedSupervisor    ─ DirectoryAgent × n, ChildActor × n
@@ -16,6 +16,8 @@
 //! These parts run outside the supervision tree, and outlive a restart of its actors: the store, the transport, consensus
 //! (openraft, with an actor of its own), the exchange (the users' own topics and groups), and the HTTP server.
 //!
+//! This crate is the kernel. It knows the runtime of entities only as an [`Extension`](extension::Extension).
+//!
 //! An actor addresses only actors that start before it. Messages in the other direction go through an
 //! [`ActorPort`](actor_port::ActorPort), which belongs to the node.
 //!
@@ -24,13 +26,13 @@
 //! compile the whole runtime again.
 
 pub mod actor_port;
-mod alarm;
+pub mod alarm;
 pub mod call_chain;
 pub mod caller;
 pub mod calls;
 pub mod cluster;
 pub mod crashes;
-pub mod entities;
+pub mod extension;
 pub mod log_limit;
 pub mod maintenance_timer;
 pub(crate) mod migrations;

@@ -28,7 +28,7 @@ pub(crate) mod backup;
 pub(crate) mod configuration;
 pub(crate) mod consensus;
 pub(crate) mod deploys;
-pub(crate) mod health;
+pub mod health;
 mod lifecycle;
 pub(crate) mod membership;
 mod overload;

@@ -52,9 +52,9 @@
 //!
 //! `tests/slow/shedding.rs` compares all these rules with doing no load shedding at all.
 
-pub(crate) mod backlog;
+pub mod backlog;
 pub mod capacity;
-pub(crate) mod gate;
+pub mod gate;
 pub mod limits;
 pub mod queue_budget;
-pub(crate) mod threads;
+pub mod threads;

@@ -140,7 +140,7 @@ impl RestorePause {
     }
 
     /// Version of the node's configuration. Read it before the flags.
-    pub(crate) fn version(&self) -> ConfigVersion {
+    pub fn version(&self) -> ConfigVersion {
         *self.shared.version.borrow()
     }
 

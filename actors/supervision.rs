@@ -40,7 +40,7 @@ pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};
 pub use self::part::{NamedCell, Part};
 pub(crate) use self::pause_watch::PauseWatch;
 pub use self::reported::Reported;
-pub(crate) use self::run::panic_text;
+pub use self::run::panic_text;
 pub use self::run::{Interrupted, Run, catch_panic};
 pub use self::stop_signal::StopSignal;
 pub(crate) use self::supervised_instance::KeptCall;

@@ -49,7 +49,7 @@ use crate::supervision::{
 };
 
 /// Number of messages that an owner takes from its tasks before it reads its mailbox again.
-pub(crate) const NEWS_AT_ONCE: usize = 16;
+pub const NEWS_AT_ONCE: usize = 16;
 
 /// The linked tasks and actors of one instance. Cheap to clone.
 #[derive(Clone, Default)]
@@ -96,20 +96,22 @@ enum Stop {
 
 /// The instance to which tasks are linked.
 #[derive(Clone)]
-pub(crate) struct Owner {
-    pub(crate) supervised: SupervisedInstance,
+pub struct Owner {
+    /// Supervises the instance.
+    pub supervised: SupervisedInstance,
     /// Its name in call chains. That of an entity is its id.
-    pub(crate) label: ActorLabel,
+    pub label: ActorLabel,
     /// The fencing token of its instance.
-    pub(crate) fence: u128,
+    pub fence: u128,
     /// Set for an entity: the policy of its kind, which `watched` doesn't have.
-    pub(crate) entity_policy: Option<Box<Supervision>>,
+    pub entity_policy: Option<Box<Supervision>>,
     /// Makes it call [`Tasks::take_news`].
-    pub(crate) waker: Waker,
+    pub waker: Waker,
 }
 
 /// An event that the owner has to handle.
-pub(crate) enum News {
+pub enum News {
+    /// A task has sent a message to its owner.
     Message(TaskMessage),
     /// The owner has to exit, either normally or with this failure.
     Exit(Result<(), Interrupted>),
@@ -127,7 +129,7 @@ impl Tasks {
     }
 
     /// Names the owner. No task begins before this call.
-    pub(crate) fn attach(&self, owner: Owner) {
+    pub fn attach(&self, owner: Owner) {
         let mut state = self.0.state.lock();
         state.inbox.count_against(owner.supervised.actor_tracker().queue_budget());
         state.owner = Some(owner);
@@ -160,12 +162,12 @@ impl Tasks {
 
     /// Returns whether [`Self::take_news`] may return anything.
     #[inline]
-    pub(crate) fn has_news(&self) -> bool {
+    pub fn has_news(&self) -> bool {
         self.0.has_news.load(Ordering::Acquire)
     }
 
     /// Takes the next event. The owner must handle or reject each message before it takes the next one.
-    pub(crate) fn take_news(&self) -> Option<News> {
+    pub fn take_news(&self) -> Option<News> {
         self.update(|state| match state.inbox.take(self) {
             Some(message) => Some(News::Message(message)),
             None if state.inbox.is_empty() => state.exit.take().map(News::Exit),
@@ -215,13 +217,13 @@ impl Tasks {
     }
 
     /// Aborts the tasks for an operator. The owner receives that as their failure.
-    pub(crate) fn restart(&self) {
+    pub fn restart(&self) {
         self.close();
         self.update(|state| state.exit = Some(Err(Interrupted::Restarted)));
     }
 
     /// Aborts everything, because the owner has exited.
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         self.close();
         self.update(|state| {
             state.members.clear();

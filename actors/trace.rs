@@ -133,7 +133,7 @@ pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (S
 
 /// Records the outcome of a span's work. As OpenTelemetry specifies, a rejection is an error of the caller and not of
 /// the server.
-pub(crate) fn end(span: &Span, step: Step, outcome: Outcome) {
+pub fn end(span: &Span, step: Step, outcome: Outcome) {
     span.record("outcome", outcome.name());
     if outcome != Outcome::Ok && (outcome != Outcome::Rejected || step == Step::Call) {
         span.record("otel.status_code", "error");

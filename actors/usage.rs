@@ -74,17 +74,18 @@ pub enum Limit {
 
 /// The receiver of a message.
 #[derive(Clone, Copy)]
-pub(crate) struct Receiver<'a> {
+pub struct Receiver<'a> {
     /// The actor, or the worker that runs the entity. `None` for a query that a replica serves.
-    pub(crate) actor: Option<&'a ActorName>,
+    pub actor: Option<&'a ActorName>,
     /// The id of the entity.
-    pub(crate) entity: Option<&'a str>,
-    pub(crate) method: HandlerKind,
+    pub entity: Option<&'a str>,
+    /// The handler that receives the message.
+    pub method: HandlerKind,
 }
 
 /// A running handler that is measured.
 #[derive(Clone, Copy)]
-pub(crate) struct Sample {
+pub struct Sample {
     /// Number of handlers for which it stands.
     pub(crate) weight: u16,
     pub(crate) begun_at: Instant,
@@ -93,14 +94,14 @@ pub(crate) struct Sample {
 impl Usage {
     /// Called when a handler starts. Returns a sample if this handler is to be measured.
     #[inline]
-    pub(crate) fn sample(&self, method: HandlerKind) -> Option<Sample> {
+    pub fn sample(&self, method: HandlerKind) -> Option<Sample> {
         let weight = self.sampler.pick(method.to_bits())?;
         Some(Sample { weight, begun_at: Instant::now() })
     }
 
     /// Records a sampled handler that has finished.
     #[cold]
-    pub(crate) fn record(&self, receiver: Receiver<'_>, sample: Sample, arrived_at: Option<Instant>) {
+    pub fn record(&self, receiver: Receiver<'_>, sample: Sample, arrived_at: Option<Instant>) {
         let now = Instant::now();
         let mut tally = Tally { messages: sample.weight.into(), ..Tally::default() };
         if let Some(arrived_at) = arrived_at {
@@ -191,7 +192,7 @@ impl Usage {
 
     /// As [`Self::is_full`], for one method.
     #[cold]
-    pub(crate) fn is_full_for(&self, kind: &str, method: MessageId) -> bool {
+    pub fn is_full_for(&self, kind: &str, method: MessageId) -> bool {
         let matches = |row: &UsageRow<Tally>| {
             row.method == HandlerKind::Message(method) && row.actor.kind == kind && is_rejected_by_node(row)
         };

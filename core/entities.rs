@@ -1,4 +1,5 @@
-//! Entities as the replicas store them: one record of bytes for each entity, with its state and its reminders.
+//! Entities as the replicas store them: one record of bytes for each entity, with its state and its reminders. This module
+//! has the formats and message ids that every node needs. The crate `tumen-entities` runs the entities.
 //!
 //! ```text
 //!  handler returns ─▶ EntityRecord ─▶ the partition's log ─▶ the table of every replica

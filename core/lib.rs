@@ -11,7 +11,7 @@
 //! names          claim · directory · commands · running_children: who holds a name, and which child runs under it
 //! crashes        finds the application's code that ends a process
 //! supervision    restart decisions for actors that stopped, and reports of their troubles
-//! entities       mail · events · index · export: what entities keep besides their records
+//! entities       messages · events · indexes · export: the formats of what entities store and send
 //! partitions     routing · reconcile · replication · session: which worker runs where, and the log that it writes
 //! cluster        membership · lease · snapshot · replica_set · coordinator · control · health · topics
 //! reserved       the keys of tumen's own state, and whether the arbiter's copy and a backup carry them

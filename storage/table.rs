@@ -92,6 +92,9 @@ pub use self::waiting::from_caches;
 /// Length at which a table accepts no further data that has to fit into a state snapshot, in bytes. Sessions and workers need
 /// the rest.
 pub const TABLE_LEN_MAX: usize = STATE_LEN_MAX / 8 * 7;
+/// Maximum length of a partition's entities and collections, in bytes, if they have to fit into a state snapshot
+/// together with the other workers.
+pub const ENTITIES_LEN_MAX: usize = STATE_LEN_MAX / 2;
 
 const UNREADABLE: &str = "a row is damaged, or a newer version of tumen wrote it";
 

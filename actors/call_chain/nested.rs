@@ -22,14 +22,15 @@ tokio::task_local! {
 
 /// A request that may run again.
 #[derive(Clone, Copy)]
-pub(crate) struct Outer {
-    pub(crate) request: OuterRequest,
+pub struct Outer {
+    /// The request from which the keys of nested calls are derived.
+    pub request: OuterRequest,
     /// `None` unless a caller waits.
-    pub(crate) deadline: Option<Instant>,
+    pub deadline: Option<Instant>,
 }
 
 /// One run of a handler.
-pub(crate) struct Run {
+pub struct Run {
     outer: Outer,
     /// Created for its first call.
     calls: RefCell<Option<Box<(NestedCalls, DerivedKeys)>>>,
@@ -37,10 +38,10 @@ pub(crate) struct Run {
 
 /// The lasting keys that one run of a handler has used.
 #[derive(Default)]
-pub(crate) struct DerivedKeys {
+pub struct DerivedKeys {
     pub(crate) keys: Vec<(PartitionId, KeyDigest)>,
     /// True if the handler won't run again for its request.
-    pub(crate) is_final: bool,
+    pub is_final: bool,
 }
 
 impl Outer {
@@ -57,13 +58,13 @@ impl Outer {
 
 /// Runs a handler once. An activation isn't part of it, because only some runs need one.
 #[inline]
-pub(crate) fn scope<F: Future>(outer: Option<Outer>, handler: F) -> TaskLocalFuture<Option<Run>, F> {
+pub fn scope<F: Future>(outer: Option<Outer>, handler: F) -> TaskLocalFuture<Option<Run>, F> {
     RUN.scope(outer.map(|outer| Run { outer, calls: RefCell::default() }), handler)
 }
 
 /// Returns the lasting keys of a handler that has ended, if it has used any.
 #[inline]
-pub(crate) fn take_keys<F: Future>(
+pub fn take_keys<F: Future>(
     handler: Pin<&mut TaskLocalFuture<Option<Run>, F>>,
     is_final: bool,
 ) -> Option<Box<DerivedKeys>> {

@@ -44,7 +44,7 @@ struct Tally {
 
 /// Stores one handler's tally between the handler's polls.
 #[derive(Default)]
-pub(crate) struct HandlerChanges {
+pub struct HandlerChanges {
     tally: Tally,
     /// The handler's last failed call. The API's errors have no field for the actor that failed, so the actor's name is
     /// kept here.
@@ -200,8 +200,9 @@ impl HandlerChanges {
         Entered { previous: TALLY.replace(Some(self.tally)), changes: self }
     }
 
+    /// What the handler may have done outside its actor so far.
     #[inline]
-    pub(crate) const fn outside(&self) -> Outside {
+    pub const fn outside(&self) -> Outside {
         self.tally.outside()
     }
 }

@@ -7,7 +7,7 @@
 //!                └ dropped: not handled
 //! ```
 
-pub(crate) mod turns;
+pub mod turns;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -174,13 +174,13 @@ pub struct Delivery {
     /// After this time, the caller no longer waits for the response.
     pub deadline: Instant,
     /// When the call was made, or when it arrived if it comes from another node.
-    pub(crate) arrived_at: Option<Instant>,
+    pub arrived_at: Option<Instant>,
     /// Lets a replicated worker recognise a retry of this request.
     pub identity: Option<RequestIdentity>,
     /// The handlers that are waiting for the response.
     pub callers: CallChain,
     /// The note about the call's idempotency key. It is taken when the request begins.
-    pub(crate) key_note: Option<Box<KeyNote>>,
+    pub key_note: Option<Box<KeyNote>>,
     /// The [key of the note's owner](KeyNote::own_key), once the request has begun.
     pub(crate) own_key: Option<Box<KeyDigest>>,
     /// The call's routing key, if the sender included it. Boxed, because few messages have one.
@@ -191,17 +191,17 @@ pub struct Delivery {
     run: Option<Box<CastRun>>,
     /// True if the runtime rejected the message. The idempotency key then stays unused, unless [`Self::outside`]
     /// forbids running the handler again.
-    pub(crate) is_rejected: bool,
+    pub is_rejected: bool,
     /// How much of its partition's log the reply depends on. Only a query of one key narrows it.
-    pub(crate) seen: crate::table::Seen,
+    pub seen: crate::table::Seen,
     /// What the message's handler may have done outside its actor.
-    pub(crate) outside: Outside,
+    pub outside: Outside,
     /// The message's slot in the mailbox of a child or a hosted actor. Freed when the handler begins.
     pub(crate) place: Option<MailboxSlot>,
     /// The bytes that the message is charged in the queue of a worker or an entity. Freed when the handler begins.
-    pub(crate) charge: Option<Box<Charge>>,
+    pub charge: Option<Box<Charge>>,
     /// Set while the message counts towards the backlog of an actor with slow handlers.
-    pub(crate) turn: Option<Box<BacklogEntry>>,
+    pub turn: Option<Box<BacklogEntry>>,
     /// Set while the handler runs, if calls to this method have recently timed out on this node.
     watch: Option<Box<Watch>>,
     /// The id under which the caller reports that it has dropped the call.
@@ -241,9 +241,11 @@ impl fmt::Debug for ReplyTarget {
 pub(crate) type ReplyCallback = Box<dyn FnOnce(AttemptOutcome) + Send + Sync>;
 
 /// A request and its reply. The reply is withheld until the log allows it to be sent.
-pub(crate) struct PendingReply {
-    pub(crate) delivery: Delivery,
-    pub(crate) reply: Reply,
+pub struct PendingReply {
+    /// The request.
+    pub delivery: Delivery,
+    /// Its reply.
+    pub reply: Reply,
 }
 
 impl Delivery {
@@ -398,14 +400,14 @@ impl Delivery {
     /// Returns whether the message must be charged to the queue's memory budget when `ahead` messages are in front of
     /// it. Small messages in short queues skip the accounting.
     #[inline]
-    pub(crate) fn needs_room(&self, ahead: usize) -> bool {
+    pub fn needs_room(&self, ahead: usize) -> bool {
         let size = queued_size(self.body_len());
         size >= PAGE || size.saturating_mul(ahead) >= SHORT_QUEUE
     }
 
     /// Charges the message's bytes to the queue of a worker or an entity. Returns `false` if the node has no capacity
     /// for the message.
-    pub(crate) fn take_capacity(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
+    pub fn take_capacity(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
         // A cast or a task's message was already accepted by its sender's queue, which forwards only a few messages at
         // a time.
         let entry = if self.is_cast || self.is_from_task { QueueStep::Move } else { QueueStep::Receive };
@@ -447,7 +449,7 @@ impl Delivery {
 
     /// Returns the request from which its handler's calls derive their keys, if it has an identity.
     #[inline]
-    pub(crate) fn outer(&self) -> Option<Outer> {
+    pub fn outer(&self) -> Option<Outer> {
         let request = match self.identity? {
             RequestIdentity::Numbered(numbered) => OuterRequest::Numbered(numbered),
             RequestIdentity::Keyed(keyed) => {
@@ -532,7 +534,7 @@ impl Delivery {
     }
 
     /// Returns whether the caller is known to have stopped waiting.
-    pub(crate) fn is_abandoned(&self) -> bool {
+    pub fn is_abandoned(&self) -> bool {
         Instant::now() >= self.deadline
             || matches!(&self.reply_target, Some(ReplyTarget::Inbox(to)) if to.is_abandoned())
             || matches!(&self.reply_target, Some(ReplyTarget::Local(to)) if to.is_closed())
@@ -550,7 +552,7 @@ impl Delivery {
 
     /// Returns whether the message comes from a handler, or from one of the receiver's own tasks. A stop may be waiting
     /// for such messages.
-    pub(crate) fn is_from_actor(&self) -> bool {
+    pub fn is_from_actor(&self) -> bool {
         self.is_from_task || !self.callers.actors().is_empty()
     }
 
@@ -589,7 +591,7 @@ impl Delivery {
 
     /// Like [`Self::send_outcome`], for a delivery that stays in its batch.
     #[inline]
-    pub(crate) fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
+    pub fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
         self.place = None;
         self.charge = None;
         self.turn = None;

@@ -18,7 +18,7 @@ pub(crate) const PART_LEN: usize = 256 << 10;
 pub(crate) type Parts = Box<dyn Iterator<Item = Reply> + Send>;
 
 /// Splits an export into pages. The parts are read from the table only when their page is requested.
-pub(crate) struct Pages {
+pub struct Pages {
     parts: std::iter::Peekable<Parts>,
     /// The last page, kept in case the request is retried.
     last: Vec<Bytes>,
@@ -29,7 +29,8 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    pub(crate) fn new(parts: impl Iterator<Item = Reply> + Send + 'static) -> Self {
+    /// Creates the pages of an export from its parts.
+    pub fn new(parts: impl Iterator<Item = Reply> + Send + 'static) -> Self {
         Self {
             parts: (Box::new(parts) as Parts).peekable(),
             last: Vec::new(),
@@ -40,11 +41,7 @@ impl Pages {
 
     /// Returns about `len_max` bytes of parts from the requested part on, and whether more follow. Returns `None`
     /// unless the request is for the last page or the next one.
-    pub(crate) fn read(
-        &mut self,
-        from: u64,
-        len_max: usize,
-    ) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
+    pub fn read(&mut self, from: u64, len_max: usize) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
         if from == self.last_from + self.last.len() as u64 && !self.is_broken {
             let mut page = Vec::new();
             let mut len = 0;
@@ -65,7 +62,7 @@ impl Pages {
 }
 
 /// Returns the parts of one entity: its record, and its items in this table. The items, if any, get the given mark.
-pub(crate) fn parts_of(
+pub fn parts_of(
     table: &Table,
     record: &EntityRecord,
     mark: u64,
@@ -120,12 +117,7 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
 }
 
 /// Returns a stored message together with its id, if it has one.
-pub(crate) fn with_id(
-    table: &Table,
-    location: MessageLocation,
-    number: Number,
-    sent_message: Bytes,
-) -> Bytes {
+pub fn with_id(table: &Table, location: MessageLocation, number: Number, sent_message: Bytes) -> Bytes {
     if DurableMessage::id_in(&sent_message).is_some() {
         return sent_message;
     }

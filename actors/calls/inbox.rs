@@ -32,10 +32,11 @@ const BATCH_LEN_MAX: usize = 64;
 const IDLE_CAPACITY: usize = 4;
 
 /// An entry of an inbox: a batch of messages, or a command for the actor.
-pub(crate) trait InboxEntry: Send + 'static {
+pub trait InboxEntry: Send + 'static {
     /// The type of the messages in a batch.
     type Message;
 
+    /// Creates the entry for a batch.
     fn from_batch(batch: Vec<Self::Message>) -> Self;
 
     /// Returns the messages, or `None` for a command.
@@ -46,7 +47,7 @@ pub(crate) trait InboxEntry: Send + 'static {
 pub(crate) struct Inbox<E>(Arc<Mutex<InboxState<VecDeque<E>>>>);
 
 /// The actor's side of an inbox. Dropping it closes the inbox, and drops all queued entries in their order.
-pub(crate) struct Receiver<E: InboxEntry>(Inbox<E>);
+pub struct Receiver<E: InboxEntry>(Inbox<E>);
 
 /// The data under the lock. The queue comes last, so that [`Replies`] can erase its type.
 struct InboxState<Q: ?Sized> {
@@ -149,7 +150,7 @@ impl<E: InboxEntry> Inbox<E> {
 impl<E: InboxEntry> Receiver<E> {
     /// Waits for the oldest entry. Returns `None` once a stop has been [requested](Inbox::request_stop).
     #[inline]
-    pub(crate) fn next(&self) -> impl Future<Output = Option<E>> {
+    pub fn next(&self) -> impl Future<Output = Option<E>> {
         poll_fn(|cx| self.poll_next(cx))
     }
 

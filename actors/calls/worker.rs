@@ -24,7 +24,6 @@ use super::errors::MergeError;
 use super::kept_reply::KeptReply;
 use super::merging;
 use super::state_machine::{ChangeBuffer, StateMachineFactory, StoredState};
-pub(crate) use crate::supervision::panic_text;
 use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
 

@@ -29,7 +29,7 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{Lease, LeaseKeeperMsg};
 use crate::cluster::membership::Members;
 use crate::cluster::pubsub::Hub;
-use crate::entities::EntityKinds;
+use crate::extension::{Extension, InPlace};
 use crate::names::Names;
 use crate::names::registry::reclaim::PreviousChildren;
 use crate::partitions::manager_messages::PartitionManagerMsg;
@@ -76,7 +76,9 @@ pub(crate) struct LocalRuntime {
     pub(crate) names: Names,
     pub(crate) exchange: Exchange,
     pub(crate) capacity_waits: Arc<CapacityWaits>,
-    pub(crate) entities: EntityKinds,
+    pub(crate) extension: Option<Arc<dyn Extension>>,
+    /// The extension's attempts that delay this node's departure. Without an extension there are never any.
+    pub(crate) in_place: Arc<InPlace>,
     pub(crate) progress: watch::Sender<SnapshotProgress>,
     pub(crate) ports: Ports,
     /// Held while components receive a snapshot, and while they receive the message that this node has left its cluster. All

@@ -109,7 +109,7 @@ pub(super) async fn stop(parts: &NodeParts, last_calls: BoxFuture<'_, ()>) {
 async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let names = &parts.runtime.names;
     let table = &parts.runtime.worker_table;
-    let in_place = &parts.runtime.entities.per_node.in_place;
+    let in_place = &parts.runtime.in_place;
     in_place.end_by(deadlines.handlers);
     names.stop_children_by(deadlines.handovers);
 

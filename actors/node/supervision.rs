@@ -22,7 +22,7 @@ use crate::cluster::health_monitor::{ChangeListener, HealthMonitor, ReadInputs};
 use crate::cluster::lease_keeper::{Asking, GrantorFilter, LeaseKeeper, LeaseKeeperMsg};
 use crate::cluster::membership::Membership;
 use crate::cluster::pubsub::PubSub;
-use crate::entities::EntityWorker;
+use crate::extension::WorkerParts;
 use crate::node_supervisor::{ChildSpec, NodeSupervisor, StartError, SupervisorSpec};
 use crate::opaque::Opaque;
 use crate::partitions::manager_messages::PartitionManagerMsg;
@@ -217,6 +217,7 @@ async fn start_manager(
     let lease_guard = runtime.lease_guard.clone();
     let replication = runtime.replication.clone();
     let router = runtime.router.clone();
+    let extension = runtime.extension.clone();
     let manager = PartitionManager {
         me: parts.id.clone(),
         kinds: actors.kinds.clone(),
@@ -225,8 +226,11 @@ async fn start_manager(
         listener: Arc::new(NodeEnvironment::new(&parts)),
         progress: runtime.progress.clone(),
         replication: replication.clone(),
-        spawn_entity_worker: Box::new(move |info, kind_index, receiver, waiting, manager| {
-            let worker = EntityWorker {
+        spawn_extension_worker: Box::new(move |info, kind_index, receiver, waiting, manager| {
+            let Some(extension) = &extension else {
+                return Err(SpawnErr::StartupFailed("this kind of worker needs an extension".into()));
+            };
+            let parts = WorkerParts {
                 receiver,
                 waiting,
                 lease_guard: lease_guard.clone(),
@@ -234,7 +238,7 @@ async fn start_manager(
                 router: router.clone(),
                 kind_index,
             };
-            ractor::ActorRuntime::spawn_linked_instant(None, worker, info, manager)
+            extension.spawn_worker(parts, info, manager)
         }),
     };
 

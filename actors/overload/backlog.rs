@@ -15,11 +15,11 @@ use tumen_core::overload::{Admission, Call};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 /// A handler that takes this long may occupy its thread for so long that earlier replies should be sent first.
-pub(crate) const LONG_FROM: Duration = Duration::from_millis(2);
+pub const LONG_FROM: Duration = Duration::from_millis(2);
 
 /// The calls that wait for one actor.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     is_measured: AtomicBool,
     /// `None` until it is first needed.
     state: Mutex<Option<Box<State>>>,
@@ -35,7 +35,7 @@ struct State {
 
 /// One call in a measured backlog. Dropping it removes the call.
 #[derive(Debug)]
-pub(crate) struct BacklogEntry {
+pub struct BacklogEntry {
     backlog: Arc<Backlog>,
     call: Call,
     stage: Stage,
@@ -49,8 +49,9 @@ enum Stage {
 }
 
 impl Backlog {
+    /// Returns whether the times of this backlog's calls are being measured.
     #[inline]
-    pub(crate) fn is_measured(&self) -> bool {
+    pub fn is_measured(&self) -> bool {
         self.is_measured.load(Ordering::Relaxed)
     }
 
@@ -92,7 +93,7 @@ impl Backlog {
 
     /// Records the duration of a handler.
     #[cold]
-    pub(crate) fn record(&self, method: MessageId, took: Duration) {
+    pub fn record(&self, method: MessageId, took: Duration) {
         self.update(|state, _| state.admission.handle_measured(method, took));
     }
 

@@ -24,7 +24,7 @@ use crate::caller::{Caller, Callers};
 
 /// The wait before a handler's next step. A *step* is one poll of the handler.
 #[derive(Default)]
-pub(crate) struct Gate {
+pub struct Gate {
     /// Set until a call's first step. Casts, timers and later steps are never shed.
     caller: Option<Caller>,
     /// True if the call is shed as soon as it would finish too late, instead of only at its deadline.
@@ -39,7 +39,7 @@ pub(crate) struct Gate {
 
 /// A handler's need for a permit.
 #[derive(Clone)]
-pub(crate) struct Claim {
+pub struct Claim {
     limit: Arc<DeclaredLimit>,
     /// Set for a call.
     method: Option<Arc<LimitedMethod>>,
@@ -76,11 +76,7 @@ impl Claim {
     }
 
     /// Creates the claim of a cast, a timer or a sent message.
-    pub(crate) fn without_caller(
-        limit: &Arc<DeclaredLimit>,
-        key: Option<&str>,
-        backlog: &Arc<Backlog>,
-    ) -> Self {
+    pub fn without_caller(limit: &Arc<DeclaredLimit>, key: Option<&str>, backlog: &Arc<Backlog>) -> Self {
         Self {
             limit: Arc::clone(limit),
             method: None,
@@ -98,12 +94,12 @@ impl Gate {
     }
 
     /// Creates the gate of a handler that waits for as long as it takes.
-    pub(crate) fn of_claim(claim: Claim) -> Box<Self> {
+    pub fn of_claim(claim: Claim) -> Box<Self> {
         Box::new(Self { claim: Some(claim), ..Self::default() })
     }
 
     /// Returns a further gate for the same message. A hook before its handler needs no permit.
-    pub(crate) fn duplicate(&self, is_handler: bool) -> Box<Self> {
+    pub fn duplicate(&self, is_handler: bool) -> Box<Self> {
         let claim = self.claim.clone().filter(|_| is_handler);
         Box::new(Self { caller: self.caller, sheds: self.sheds, claim, ..Self::default() })
     }
@@ -182,7 +178,7 @@ impl Gate {
     }
 
     /// Waits until the step may run. Yields `false` if the call is shed.
-    pub(crate) fn poll_thread(
+    pub fn poll_thread(
         &mut self,
         cx: &mut Context<'_>,
         threads: &Arc<Threads>,

@@ -10,13 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
-use tumen_core::entities::effects::Tenants;
-use tumen_core::entities::split_id;
 use tumen_core::overload::{Durations, Request, Size, Sort, Tenant, Work};
 use tumen_core::partitions::request::MessageId;
 
 pub(crate) use self::last_resorts::{LastResorts, Watch};
-pub(crate) use self::permits::Permit;
+pub use self::permits::Permit;
 pub use self::permits::{ConcurrencyLimit, LimitReport};
 
 /// Number of buckets for method ids. A method without a limit needs a lookup only if it shares a bucket with a limited
@@ -63,7 +61,7 @@ struct Declared {
 }
 
 /// Restores the previous number of holders when dropped, even after a panic.
-pub(crate) struct Holding(u8);
+pub struct Holding(u8);
 
 impl Limits {
     /// Sets the limits. Call this once. `methods` has the name of each registered message, and the name of its limit.
@@ -148,21 +146,15 @@ impl DeclaredLimit {
     }
 
     /// Returns the request of a cast, a timer or a sent message.
-    pub(crate) fn request_without_caller(&self, key: Option<&str>) -> Request {
+    pub fn request_without_caller(&self, key: Option<&str>) -> Request {
         let tenant = self.tenant(key, None).unwrap_or(Tenant::Background);
         Request { tenant, depth: 0, work: Work::New, sort: Sort::Handler }
     }
 }
 
-impl Tenants for DeclaredLimit {
-    fn of_entity(&self, id: &str) -> Tenant {
-        self.request_without_caller(split_id(id).map(|(_, key)| key)).tenant
-    }
-}
-
 impl Permit {
     /// Marks the calls that this thread makes as calls from this permit's holder, until the result is dropped.
-    pub(crate) fn hold(&self) -> Holding {
+    pub fn hold(&self) -> Holding {
         Holding(HOLDERS.replace(self.depth().saturating_add(1)))
     }
 }

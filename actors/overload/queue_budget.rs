@@ -51,7 +51,7 @@ pub(crate) enum QueueStep {
 
 /// The number and the bytes of one queue's messages. One atomic operation changes both.
 #[derive(Debug, Default)]
-pub(crate) struct QueueLoad {
+pub struct QueueLoad {
     packed: AtomicU64,
     budget: OnceLock<Arc<QueueBudget>>,
 }
@@ -59,7 +59,8 @@ pub(crate) struct QueueLoad {
 /// One message's share of a [`QueueLoad`]. Dropping it frees the share.
 #[derive(Debug)]
 pub struct Charge {
-    pub(crate) load: Arc<QueueLoad>,
+    /// The queue that the message counts for.
+    pub load: Arc<QueueLoad>,
     size: usize,
 }
 

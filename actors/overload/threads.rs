@@ -45,7 +45,7 @@ const LINES: usize = 2048;
 
 /// The application's threads on one node.
 #[derive(Debug)]
-pub(crate) struct Threads {
+pub struct Threads {
     are_full: AtomicBool,
     origin: Instant,
     /// The moving average of the steps in each run queue, in microseconds.
@@ -68,10 +68,11 @@ struct Waiting {
 /// A run queue. Each method has one for the first steps of its handlers, and one for their later steps. So a handler
 /// that has begun doesn't wait behind new calls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RunQueueId(usize);
+pub struct RunQueueId(usize);
 
 impl RunQueueId {
-    pub(crate) const fn of(method: MessageId, has_begun: bool) -> Self {
+    /// Returns the run queue of a method. Handlers that have begun wait in another queue than new ones.
+    pub const fn of(method: MessageId, has_begun: bool) -> Self {
         Self(method.0 as usize % (LINES / 2) * 2 + has_begun as usize)
     }
 
@@ -95,12 +96,12 @@ impl Threads {
 
     /// Returns whether each step has to [enter](Self::enter), and to be [recorded](Self::record).
     #[inline]
-    pub(crate) fn are_full(&self) -> bool {
+    pub fn are_full(&self) -> bool {
         self.are_full.load(Ordering::Relaxed)
     }
 
     /// Returns whether the steps in this run queue may have to wait.
-    pub(crate) fn is_long(&self, line: RunQueueId) -> bool {
+    pub fn is_long(&self, line: RunQueueId) -> bool {
         self.are_full() && self.costs[line.0].load(Ordering::Relaxed) >= LONG_FROM
     }
 
@@ -137,7 +138,7 @@ impl Threads {
 
     /// Records the duration of a step. Fast methods write nothing, so that their threads don't contend for a cache
     /// line.
-    pub(crate) fn record(&self, line: RunQueueId, took: Duration) {
+    pub fn record(&self, line: RunQueueId, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         let cost = self.costs[line.0].load(Ordering::Relaxed);
         if micros.max(cost) >= LONG_FROM {

@@ -47,10 +47,10 @@ use crate::task;
 use crate::watch;
 
 /// The task that starts a worker.
-type WorkerStart = JoinHandle<Result<JoinHandle<()>, SpawnErr>>;
+pub type WorkerStart = JoinHandle<Result<JoinHandle<()>, SpawnErr>>;
 
-/// Spawns the worker that runs a partition's entities. It receives its inbox, the length of its mailbox, and its supervisor.
-type SpawnEntityWorker = Box<
+/// Spawns the extension's worker of a partition. It receives its inbox, the length of its mailbox, and its supervisor.
+type SpawnExtensionWorker = Box<
     dyn Fn(
             WorkerInfo,
             KindIndex,
@@ -92,7 +92,7 @@ pub struct PartitionManager {
     pub(crate) listener: Arc<dyn ManagerListener>,
     pub(crate) progress: watch::Sender<SnapshotProgress>,
     pub(crate) replication: Replication,
-    pub(crate) spawn_entity_worker: SpawnEntityWorker,
+    pub(crate) spawn_extension_worker: SpawnExtensionWorker,
 }
 
 /// The state of one worker's start.
@@ -358,7 +358,7 @@ impl PartitionManager {
         supervised: &SupervisedInstance,
     ) -> Result<(ActorRef<ServeInbox>, WorkerStart), SpawnErr> {
         if kind.runs_entities() {
-            return (self.spawn_entity_worker)(info, kind_index, receiver, waiting, myself.get_cell());
+            return (self.spawn_extension_worker)(info, kind_index, receiver, waiting, myself.get_cell());
         }
 
         let lease_guard = self.lease_guard.clone();

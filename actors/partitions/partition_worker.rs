@@ -228,7 +228,7 @@ impl Actor for PartitionWorker {
         let log = match &self.kind.factory {
             WorkerFactory::Unreplicated(_) => None,
             WorkerFactory::Replicated(_) => {
-                Some(self.replication.leadership().open_worker_log(info.fence, self.kind_index).await?)
+                Some(self.replication.open_worker_log(info.fence, self.kind_index).await?)
             }
         };
 

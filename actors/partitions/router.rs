@@ -74,7 +74,7 @@ use crate::calls::call_durations::CallDurations;
 use crate::calls::call_ids::CallIds;
 use crate::calls::local_reply::SharedTimer;
 use crate::calls::outcomes::CallOutcomes;
-use crate::calls::worker::{Kinds, KindsByGroup};
+use crate::calls::worker::KindsByGroup;
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
 use crate::replication::EpochReleaser;
@@ -130,15 +130,13 @@ struct RouterParts {
 }
 
 impl Router {
-    /// Creates a router without a snapshot. It serves the calls of other nodes immediately. It can send the messages of
-    /// the kinds in `built_in` even if this program doesn't have those kinds.
+    /// Creates a router without a snapshot. It serves the calls of other nodes immediately.
     pub fn new(
         me: NodeBoot,
         worker_table: WorkerTable,
         kinds: KindsByGroup,
         lease_guard: LeaseGuard,
         transport: Transport,
-        built_in: Kinds,
     ) -> Self {
         let shared = RouterParts {
             call_ids: CallIds::new(&me, lease_guard.actor_tracker(), &transport),
@@ -159,7 +157,7 @@ impl Router {
             received_runs: ReceivedRuns::default(),
             durations: CallDurations::default(),
             outcomes: Arc::new(CallOutcomes::new()),
-            unregistered: Unregistered::new(built_in),
+            unregistered: Unregistered::new(),
             released_keys: ReleasedKeys::default(),
         };
         let router = Self { shared: Arc::new(shared) };
@@ -186,7 +184,7 @@ impl Router {
     }
 
     /// The node on which it runs.
-    pub(crate) fn own_node(&self) -> &NodeBoot {
+    pub fn own_node(&self) -> &NodeBoot {
         &self.shared.me
     }
 

@@ -107,7 +107,7 @@ pub(crate) type WorkerReceiver = Receiver<PartitionWorkerMsg>;
 
 impl WorkerReceiver {
     /// Creates the alarm of the worker.
-    pub(crate) fn alarm(&self) -> Alarm {
+    pub fn alarm(&self) -> Alarm {
         let inbox = self.inbox().clone();
         Alarm::with(move || {
             inbox.send(PartitionWorkerMsg::Alarm);
@@ -313,7 +313,7 @@ impl WorkerSlot {
     }
 
     /// Records that one of the workers has started. A replicated worker passes its log.
-    pub(crate) fn handle_started(&self, log: Option<&WorkerLog>) {
+    pub fn handle_started(&self, log: Option<&WorkerLog>) {
         self.started.fetch_add(1, Ordering::Relaxed);
         self.set_log(log);
     }
@@ -336,12 +336,12 @@ impl WorkerSlot {
     }
 
     /// The worker that runs entities.
-    pub(crate) fn entity_worker(&self) -> Option<&Mailbox> {
+    pub fn entity_worker(&self) -> Option<&Mailbox> {
         self.workers.iter().find(|worker| worker.kind.as_str() == WORKER_KIND)
     }
 
     /// The linked tasks of the workers and entities.
-    pub(crate) const fn tasks(&self) -> &TaskGroup {
+    pub const fn tasks(&self) -> &TaskGroup {
         &self.tasks
     }
 
@@ -368,7 +368,7 @@ impl WorkerSlot {
 
     /// Returns an error if a worker must not handle this message now. `has_expired`: its deadline has passed.
     #[inline]
-    pub(crate) fn admit(
+    pub fn admit(
         &self,
         lease_guard: &LeaseGuard,
         delivery: &Delivery,
@@ -428,7 +428,7 @@ impl WorkerSlot {
     }
 
     /// Returns whether the workers stop because the partition gets another primary.
-    pub(crate) fn is_moving(&self) -> bool {
+    pub fn is_moving(&self) -> bool {
         self.is_moving.load(Ordering::SeqCst)
     }
 
@@ -453,7 +453,7 @@ impl WorkerSlot {
 
     /// Returns whether a worker whose stop signal is raised still begins this call.
     #[cold]
-    pub(crate) fn admits_during_stop(&self, worker: &SupervisedInstance, delivery: &Delivery) -> bool {
+    pub fn admits_during_stop(&self, worker: &SupervisedInstance, delivery: &Delivery) -> bool {
         delivery.is_from_actor()
             || !(self.holds_calls.load(Ordering::SeqCst) || worker.kills_within(LAST_CALL_NEEDS))
     }

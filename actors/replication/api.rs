@@ -9,24 +9,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::broadcast;
 use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::entities::messages::{DEAD_LEN_MAX, DELAYED_LEN_MAX, MessageLocation};
 use tumen_core::ids::{Kind, NodeName, PartitionId};
 use tumen_core::partitions::damage::{RowsNotAbandoned, RowsPage};
+use tumen_core::partitions::entry::KindIndex;
+use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::Report;
+use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transfers::messages::Shown;
 use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::storage::MemoryBudget;
 use tumen_core::table::KeyRange;
+use tumen_core::table::Part;
 
 use super::phases::{MODES, ReplicationStats};
 use super::replica::LocalReplica;
 use super::store::purging;
 use super::transfer::compress::CompressionStats;
 use super::transfer::schedule::TransferEvent;
+use super::{KEYS_LEN_MAX, WorkerLog};
 use super::{RepairStats, ReplicaStatus, Replication, Status};
 use crate::calls::ClusterKinds;
 use crate::overload::capacity::Usage;
-use crate::table::Table;
+use crate::table::{ENTITIES_LEN_MAX, TABLE_LEN_MAX, Table};
 
 impl Replication {
     /// Compares the replicas of the users' partitions that this node leads, or of one partition, after bringing them up
@@ -187,6 +193,31 @@ impl Replication {
     /// The committed rows of each replica.
     pub(crate) fn tables(&self) -> Vec<Table> {
         self.parts.replicas.all().iter().map(|replica| replica.table()).collect()
+    }
+
+    /// Waits until the partition is open under this fence, and returns the log of one of its workers.
+    ///
+    /// # Errors
+    /// The epoch was released, or there is a newer primary.
+    pub async fn open_worker_log(&self, fence: Fence, kind: KindIndex) -> Result<WorkerLog, CallError> {
+        self.leadership().open_worker_log(fence, kind).await
+    }
+
+    /// Returns the name of each limit of a table, with the utilisation of the fullest table on this node.
+    pub(crate) fn table_limits_used(&self) -> [(&'static str, f64); 4] {
+        let tables = self.tables();
+        let fullest = |used: &dyn Fn(&Table) -> usize, limit: usize| {
+            tables.iter().map(used).max().unwrap_or(0) as f64 / limit as f64
+        };
+        let part = |part, limit| fullest(&|table| limit - table.read().free_capacity(part, limit), limit);
+        let location = |location, limit| fullest(&|table| table.read().messages_len(location), limit);
+
+        [
+            ("partition_data", part(Part::Entities, ENTITIES_LEN_MAX).max(part(Part::Values, TABLE_LEN_MAX))),
+            ("idempotency_keys", part(Part::Runtime, KEYS_LEN_MAX)),
+            ("delayed_messages", location(MessageLocation::DELAYED, DELAYED_LEN_MAX)),
+            ("dead_letters", location(MessageLocation::DEAD, DEAD_LEN_MAX)),
+        ]
     }
 
     /// The highest number of client sessions in a replica.

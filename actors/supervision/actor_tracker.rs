@@ -300,13 +300,13 @@ impl ActorTracker {
     }
 
     /// Returns whether a call to this kind may be shed because it would finish too late.
-    pub(crate) fn sheds(&self, kind: &str) -> bool {
+    pub fn sheds(&self, kind: &str) -> bool {
         self.0.shedding.load().is_on_for(kind)
     }
 
     /// The application's threads.
     #[inline]
-    pub(crate) fn threads(&self) -> &Arc<Threads> {
+    pub fn threads(&self) -> &Arc<Threads> {
         &self.0.threads
     }
 
@@ -323,7 +323,7 @@ impl ActorTracker {
 
     /// Records that a handler outlasted the deadline of its call. Such calls fail long before the handler counts as stuck.
     #[cold]
-    pub(crate) fn record_late_reply(&self, actor: &ActorName) {
+    pub fn record_late_reply(&self, actor: &ActorName) {
         let reason = "its handlers end after the deadlines of their calls";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, reason);
     }
@@ -449,7 +449,7 @@ impl ActorTracker {
     }
 
     /// The injector, for code that runs without a [`SupervisedInstance`].
-    pub(crate) fn injector(&self) -> Option<&Injector> {
+    pub fn injector(&self) -> Option<&Injector> {
         self.0.injector.get()
     }
 

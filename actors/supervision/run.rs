@@ -211,7 +211,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
 
     /// Sets the message's gate, which may fail the run with [`Interrupted::Rejected`] before its first poll.
     #[inline]
-    pub(crate) fn behind(mut self, gate: Option<Box<Gate>>) -> Self {
+    pub fn behind(mut self, gate: Option<Box<Gate>>) -> Self {
         self.guard.gate = gate;
         self
     }
@@ -642,7 +642,7 @@ pub fn catch_panic<T>(function: impl FnOnce() -> T) -> Result<T, Panic> {
 }
 
 /// The message of a panic.
-pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "(no message)".to_owned())
 }

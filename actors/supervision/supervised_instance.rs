@@ -165,7 +165,7 @@ impl SupervisedInstance {
     }
 
     /// Lets a part continue when its parent is replaced.
-    pub(crate) fn detach(&self) {
+    pub fn detach(&self) {
         if let Some(link) = &self.instance().link {
             link.is_detached.store(true, Ordering::SeqCst);
         }
@@ -212,7 +212,7 @@ impl SupervisedInstance {
     }
 
     /// Records the outcome of a run of this instance's background work.
-    pub(crate) fn record_work(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
+    pub fn record_work(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
         self.actor_tracker().work().record(run.hosted_by(&self.0.signal), outcome);
     }
 
@@ -339,7 +339,7 @@ impl SupervisedInstance {
 
     /// The calls that wait for it.
     #[inline]
-    pub(crate) fn backlog(&self) -> &Arc<Backlog> {
+    pub fn backlog(&self) -> &Arc<Backlog> {
         &self.0.backlog
     }
 

@@ -134,7 +134,7 @@ impl<'a> WorkRun<'a> {
     }
 
     /// Names a run of the entity with the id `kind/key`. The name of its method may begin with `kind.`.
-    pub(crate) fn of_entity(work: Work, id: &'a str, name: &'a str) -> Self {
+    pub fn of_entity(work: Work, id: &'a str, name: &'a str) -> Self {
         let (kind, key) = id.split_once('/').unwrap_or((id, ""));
         let method = name.strip_prefix(kind).and_then(|rest| rest.strip_prefix('.')).unwrap_or(name);
         Self { work, kind, method, key, is_of_entity: true, recovery: Recovery::Success, host: None }

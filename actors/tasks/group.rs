@@ -10,8 +10,9 @@ use super::{MoveDelay, StateAndSignals, Tasks};
 use crate::supervision::{Reported, StopSignal};
 use crate::task;
 
+/// The tasks of all workers and entities of one partition.
 #[derive(Debug, Default)]
-pub(crate) struct TaskGroup {
+pub struct TaskGroup {
     entries: Mutex<Vec<Entry>>,
     stopping_since: OnceLock<Instant>,
     signal: StopSignal,
@@ -24,7 +25,8 @@ struct Entry {
 }
 
 impl TaskGroup {
-    pub(crate) fn add(&self, tasks: &Tasks, stop_limit: Duration) {
+    /// Adds the tasks of one instance, which get `stop_limit` to finish when the partition moves.
+    pub fn add(&self, tasks: &Tasks, stop_limit: Duration) {
         let mut entries = self.entries.lock();
         if entries.len() == entries.capacity() {
             entries.retain(|entry| entry.tasks.strong_count() > 0);
@@ -41,7 +43,7 @@ impl TaskGroup {
     }
 
     /// Raised at the first step of the partition's stop, before the signals of its workers.
-    pub(crate) fn signal(&self) -> StopSignal {
+    pub fn signal(&self) -> StopSignal {
         self.signal.clone()
     }
 

@@ -76,7 +76,7 @@ impl Sent {
 }
 
 /// A message that the owner has taken, and has to respond to.
-pub(crate) struct TaskMessage {
+pub struct TaskMessage {
     sent: Sent,
     tasks: Tasks,
 }

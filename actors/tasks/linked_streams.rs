@@ -42,7 +42,7 @@ impl Tasks {
     }
 
     /// Returns whether a task runs or a stream is open.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         let mut state = self.0.state.lock();
         while state.streams.pop_if(|stream| !stream.is_open()).is_some() {}
         !state.streams.is_empty() || !state.is_idle()

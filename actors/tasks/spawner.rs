@@ -127,8 +127,9 @@ impl Spawner {
         drop(catch_panic(|| self.staged.get_mut().clear()));
     }
 
+    /// Returns whether the running handler has requested tasks that have not started yet.
     #[inline]
-    pub(crate) fn has_staged(&mut self) -> bool {
+    pub fn has_staged(&mut self) -> bool {
         !self.staged.get_mut().is_empty()
     }
 
@@ -166,7 +167,7 @@ impl Spawner {
 
     /// The tasks, if anything has needed them.
     #[inline]
-    pub(crate) fn used(&self) -> Option<&Tasks> {
+    pub fn used(&self) -> Option<&Tasks> {
         self.tasks.get()
     }
 

@@ -10,16 +10,12 @@
 //! version keeps the message.
 
 mod cancellation;
-mod fairness;
-mod ledger;
 mod progress;
 mod requests;
 
 use std::time::Duration;
 
 pub use self::cancellation::Cancellation;
-pub use self::fairness::{Rank, Tenants};
-pub use self::ledger::{Effect, Ledger};
 pub use self::progress::{EffectProgress, History};
 pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
 pub use super::messages::EFFECT_PREFIX as PREFIX;

@@ -12,12 +12,8 @@
 //! retried. The receiver recognises a duplicate by its *mark*: the highest [`Number`] that it has accepted from the
 //! sending partition.
 
-mod budget;
-mod delayed;
 mod durable_message;
-mod inbox;
 mod moves;
-mod outbox;
 pub mod requests;
 mod tally;
 #[cfg(test)]
@@ -25,12 +21,8 @@ mod tests;
 
 use std::fmt;
 
-pub use self::budget::{BudgetUse, MESSAGE_OVERHEAD};
-pub use self::delayed::DelayedShares;
 pub use self::durable_message::DurableMessage;
-pub use self::inbox::{Failure, Inboxes};
 pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, MessageLocation, Moves};
-pub use self::outbox::Outbox;
 pub use self::tally::{Gap, Received, Sent, Tally};
 use serde::{Deserialize, Serialize};
 
@@ -49,21 +41,6 @@ pub const DEAD_LEN_MAX: usize = 64 << 20;
 pub const EFFECT_PREFIX: &str = "tumen.effect:";
 /// End of the name of each effect's result.
 pub const RESULT_SUFFIX: &str = ".result";
-
-/// Number of messages for one entity, or from one partition to another, that are [`Fill::Full`].
-pub(super) const FULL_COUNT: usize = 16_384;
-/// Length of the messages for one entity, or from one partition to another, that counts as full, in bytes.
-pub(super) const FULL_LEN: usize = 8 << 20;
-/// Factor between [`Fill::Full`] and [`Fill::Overfull`].
-const OVERFULL: usize = 4;
-
-/// Returns whether one entity may use `own` of a shared `limit`, of which all entities together use `used`.
-///
-/// An entity gets a seventh of what stays free, and so an eighth if it is alone. Many large users thus leave capacity
-/// for small ones.
-pub(super) const fn is_within_share(own: usize, used: usize, limit: usize) -> bool {
-    own.saturating_mul(7) <= limit.saturating_sub(used)
-}
 
 /// Identifies a message within its location: epoch and sequence of the log entry that put it there, and its index in
 /// that entry. So numbers rise through all failovers, and need no counter. An effect keeps its first number in every
@@ -112,16 +89,4 @@ pub enum Fill {
     Full,
     /// No handler may add to it.
     Overfull,
-}
-
-impl Fill {
-    const fn of(count: usize, len: usize) -> Self {
-        if count >= OVERFULL * FULL_COUNT || len >= OVERFULL * FULL_LEN {
-            Self::Overfull
-        } else if count >= FULL_COUNT || len >= FULL_LEN {
-            Self::Full
-        } else {
-            Self::Open
-        }
-    }
 }

@@ -150,6 +150,7 @@ pub(super) fn settings(
         is_caller: config.caller,
         credentials: None,
         removed_kinds: Default::default(),
+        extension: None,
         supervisor,
         groups: groups(config, bootstraps, replicated),
         seeds: config.join.iter().map(Value::show).collect(),

@@ -77,7 +77,8 @@ async fn start_node(
 
     let node_cell = application.node();
     let entity_kinds = application.entities.finish(application.runs_handlers_twice);
-    if let Some(worker) = entity_kinds.worker_kind() {
+    let extension = entity_kinds.extension();
+    if let Some(worker) = extension.as_ref().and_then(|it| it.worker_kind()) {
         if config.consistency.is_available() {
             return Err(Error::Registration(
                 "entities cannot merge, so they need consistency majority".into(),
@@ -159,6 +160,7 @@ async fn start_node(
     }
     settings.coordinator.release = application.release;
     settings.removed_kinds = application.removed_kinds;
+    settings.extension = extension;
 
     let replicated_kinds = worker_state::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await.map_err(|err| with_advice(&config, err))?;

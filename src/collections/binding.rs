@@ -6,10 +6,10 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-use tumen_actors::entities::EncodedState;
 use tumen_actors::table::Table;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::{CollectionId, Row};
+use tumen_entities::EncodedState;
 
 use super::unknown::{ChangedItems, SeenItems};
 

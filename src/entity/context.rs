@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
-use tumen_actors::entities::EntityScope;
 use tumen_core::entities::{Calendar, Reminder, ReminderError, ReminderRule};
 use tumen_core::names::FencingToken;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::{NodeName, encoding};
+use tumen_entities::EntityScope;
 
 use super::entity_ref::EntityRef;
 use super::schedules;

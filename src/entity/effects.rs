@@ -23,7 +23,6 @@ use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::caller::changes;
-use tumen_actors::entities::{AttemptInfo, EffectError, EffectKind, EffectType};
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::effects::{self, EffectPolicy};
 use tumen_core::entities::messages::requests::Posted;
@@ -31,6 +30,7 @@ use tumen_core::entities::messages::{DurableMessage, MESSAGE_LEN_MAX};
 use tumen_core::partitions::failure::stored;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_entities::{AttemptInfo, EffectError, EffectKind, EffectType};
 
 pub use self::cancelling::{CancelEffects, CancelledEffects};
 pub use self::context::EffectContext;

@@ -11,10 +11,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
-use tumen_actors::entities::{
-    DecodedStates, EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers,
-    EntityType, IndexValues, LiveEntity, ReadStateError, Trigger, WriteStateError,
-};
 use tumen_actors::table::Table;
 use tumen_core::Kind;
 use tumen_core::entities::EntityRecord;
@@ -23,6 +19,10 @@ use tumen_core::entities::projections::{BATCH_MAX, ProjectionInfo};
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::reject_reason::{RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_entities::{
+    DecodedStates, EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers,
+    EntityType, IndexValues, LiveEntity, ReadStateError, Trigger, WriteStateError,
+};
 
 use super::context::{EntityContext, RunHandler, handler_of, read_message};
 use super::effects::projections::{self, Projection};

@@ -1,9 +1,9 @@
 //! The indexes of a kind of entity, without the types of their values.
 
-use tumen_actors::entities;
 use tumen_core::Kind;
 use tumen_core::entities::indexes::{INDEXES_MAX, IndexInfo};
 use tumen_core::ids::NameError;
+use tumen_entities as entities;
 
 /// An index without the type of its values.
 pub(crate) struct Declared<E> {

@@ -6,11 +6,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use tumen_actors::entities::DecodedStates;
 use tumen_core::encoding;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::Reply;
+use tumen_entities::DecodedStates;
 
 use super::state;
 use super::traits::Entity;

@@ -6,7 +6,6 @@ use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 use tumen_actors::table::Table;
 use tumen_core::encoding::{self, Container, Encoding, Rewrite, SeparateOutcome, SeparateValue, rewrite};
 use tumen_core::entities::EntityRecord;
@@ -15,6 +14,7 @@ use tumen_core::entities::watches::events::holds_events;
 use tumen_core::partitions::reject_reason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
+use tumen_entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 
 use super::traits::Entity;
 use crate::collections::binding::{self, Saving};

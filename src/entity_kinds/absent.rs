@@ -1,6 +1,8 @@
 //! A program without the feature `entities` behaves like one that has registered no kind of entity.
 
-use tumen_actors::calls::WorkerKind;
+use std::sync::Arc;
+
+use tumen_actors::extension::Extension;
 #[cfg(feature = "http")]
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::requests::Backlog;
@@ -28,7 +30,7 @@ impl OwnKinds {
         std::iter::empty()
     }
 
-    pub(crate) const fn worker_kind(&self) -> Option<WorkerKind> {
+    pub(crate) const fn extension(&self) -> Option<Arc<dyn Extension>> {
         None
     }
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use tumen_actors::calls::WorkerKind;
-use tumen_actors::entities::{self, EntityKind, EntityKinds, PerNode};
+use tumen_actors::extension::Extension;
 #[cfg(feature = "http")]
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::requests::Backlog;
+use tumen_entities::{EntityKind, EntityKinds, PerNode};
 
 use crate::timers::times::read_cron;
 
@@ -46,9 +46,9 @@ impl OwnKinds {
         self.0.all.iter().map(|kind| kind.name)
     }
 
-    /// Returns the built-in worker that runs the entities, if there are any kinds.
-    pub(crate) fn worker_kind(&self) -> Option<WorkerKind> {
-        (!self.0.all.is_empty()).then(|| entities::worker_kind(self.0.clone()))
+    /// A node without any kinds has the extension too, so that its health shows the problems of other nodes' entities.
+    pub(crate) fn extension(&self) -> Option<Arc<dyn Extension>> {
+        Some(Arc::new(self.0.clone()))
     }
 
     /// Counts the sent messages in the partitions that this node leads.

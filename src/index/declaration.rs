@@ -3,9 +3,9 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use tumen_actors::entities::IndexError;
 use tumen_actors::supervision::{Panic, catch_panic};
 use tumen_core::entities::indexes::fingerprint;
+use tumen_entities::IndexError;
 
 use super::{IndexInfo, IndexValue, IndexValues, Lookup, Match};
 use crate::entity::indexes::Declared;

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use tumen_actors::entities::EntityTimers;
+use tumen_entities::EntityTimers;
 
 use super::{TIMERS_MAX, TimerList, Timers};
 

@@ -33,7 +33,7 @@ use crate::usage::Limit;
 
 /// The actor and the method that handle one message.
 #[derive(Clone, Copy)]
-pub(crate) struct Turn<'a> {
+pub struct Turn<'a> {
     /// The supervised instance. For an entity, this is the worker of the entity's partition.
     supervised: &'a SupervisedInstance,
     /// The type of the application's message. A call to an entity carries this type inside its envelope.
@@ -42,18 +42,20 @@ pub(crate) struct Turn<'a> {
 }
 
 /// The entity whose turn it is.
-pub(crate) struct TurnEntity<'a> {
-    pub(crate) id: &'a str,
-    pub(crate) kind: &'a str,
+pub struct TurnEntity<'a> {
+    /// The entity's kind and key.
+    pub id: &'a str,
+    /// The name of its kind.
+    pub kind: &'a str,
     /// The entity's backlog, which is created on first use. `None` while the call is still in the mailbox of the
     /// partition's worker.
-    pub(crate) backlog: Option<&'a OnceLock<Arc<Backlog>>>,
+    pub backlog: Option<&'a OnceLock<Arc<Backlog>>>,
 }
 
 impl Delivery {
     /// Returns the caller, if one waits with a deadline.
     #[inline]
-    pub(crate) fn caller(&self) -> Option<Caller> {
+    pub fn caller(&self) -> Option<Caller> {
         let caller =
             Caller { deadline: self.deadline, ends_handler: self.ends_with_caller, id: self.call_id };
         (!self.is_cast && !self.is_from_task).then_some(caller)
@@ -62,7 +64,7 @@ impl Delivery {
     /// Counts a call that a worker or one of its entities has shed before the call's turn. Casts are not counted,
     /// because the sender retries them automatically.
     #[cold]
-    pub(crate) fn count_rejection(&self, worker: &SupervisedInstance) {
+    pub fn count_rejection(&self, worker: &SupervisedInstance) {
         if self.is_cast {
             return;
         }
@@ -85,7 +87,7 @@ impl Delivery {
     /// Adds an arriving message to the backlog. Returns an error if the message is shed, which happens only if `sheds`
     /// returns true.
     #[inline]
-    pub(crate) fn enter(
+    pub fn enter(
         &mut self,
         backlog: &Arc<Backlog>,
         method: MessageId,
@@ -101,19 +103,19 @@ impl Delivery {
 impl<'a> Turn<'a> {
     /// Creates the turn of a worker, a child or a shard.
     #[inline]
-    pub(crate) const fn new(supervised: &'a SupervisedInstance, method: MessageId) -> Self {
+    pub const fn new(supervised: &'a SupervisedInstance, method: MessageId) -> Self {
         Self { supervised, method, entity: None }
     }
 
     /// Assigns the turn to one of the worker's entities.
     #[inline]
-    pub(crate) const fn of_entity(self, entity: &'a TurnEntity<'a>) -> Self {
+    pub const fn of_entity(self, entity: &'a TurnEntity<'a>) -> Self {
         Self { entity: Some(entity), ..self }
     }
 
     /// Admits the message when it reaches the front of the queue. If this returns an error, the handler must not run.
     #[inline]
-    pub(crate) fn admit(self, delivery: &mut Delivery) -> Result<(), CallError> {
+    pub fn admit(self, delivery: &mut Delivery) -> Result<(), CallError> {
         let actor_tracker = self.supervised.actor_tracker();
         if delivery.turn.is_none()
             && self.measured_backlog().is_none()
@@ -145,7 +147,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Removes the message from the backlog. Returns an error if the handler would finish after the deadline.
-    pub(crate) fn leave_queue(self, delivery: &mut Delivery) -> Result<(), CallError> {
+    pub fn leave_queue(self, delivery: &mut Delivery) -> Result<(), CallError> {
         if delivery.turn.is_none() && delivery.caller().is_some() {
             delivery.turn = self.measured_backlog().map(|backlog| {
                 backlog.uncounted(self.method, delivery.arrived_at, delivery.deadline, &delivery.callers)
@@ -175,7 +177,7 @@ impl<'a> Turn<'a> {
 
     /// Returns a gate if the handler needs a permit, or may be shed while the threads are saturated.
     #[inline]
-    pub(crate) fn gate(self, delivery: &Delivery) -> Option<Box<Gate>> {
+    pub fn gate(self, delivery: &Delivery) -> Option<Box<Gate>> {
         let actor_tracker = self.supervised.actor_tracker();
         let method = actor_tracker.limits().of_method(self.method);
         if method.is_none() && !actor_tracker.threads().are_full() {
@@ -186,7 +188,7 @@ impl<'a> Turn<'a> {
 
     /// Like `gate`, for a cast or a sent message that has no `Delivery`. A cast to a worker may have a key.
     #[inline]
-    pub(crate) fn gate_without_caller(self, key: Option<&[u8]>) -> Option<Box<Gate>> {
+    pub fn gate_without_caller(self, key: Option<&[u8]>) -> Option<Box<Gate>> {
         let method = self.supervised.actor_tracker().limits().of_method(self.method)?;
         Some(Gate::of_claim(Claim::without_caller(&method.limit, self.key(key), self.backlog())))
     }
@@ -202,7 +204,7 @@ impl<'a> Turn<'a> {
 
     /// Records that the message was rejected, if the reason is the actor's load.
     #[cold]
-    pub(crate) fn note_rejection(self, rejection: &CallError) {
+    pub fn note_rejection(self, rejection: &CallError) {
         if matches!(rejection, CallError::Overloaded | CallError::Timeout { .. }) {
             self.record_rejection(Limit::Actor);
         }
@@ -210,14 +212,14 @@ impl<'a> Turn<'a> {
 
     /// Records that `limit` has shed the message.
     #[cold]
-    pub(crate) fn record_rejection(self, limit: Limit) {
+    pub fn record_rejection(self, limit: Limit) {
         let entity = self.entity.map(|entity| entity.id);
         self.supervised.actor_tracker().record_rejection(self.supervised.actor(), entity, self.method, limit);
     }
 
     /// Records that the call was shed at its gate.
     #[cold]
-    pub(crate) fn handle_rejected_at_gate(self, delivery: &mut Delivery) {
+    pub fn handle_rejected_at_gate(self, delivery: &mut Delivery) {
         self.record_rejection(Limit::Node);
         if let Some(mut place) = delivery.turn.take() {
             place.end(true);
@@ -227,7 +229,7 @@ impl<'a> Turn<'a> {
     /// Records that the handler has finished after about `took`. Handlers that never wait may share one clock reading,
     /// and report zero.
     #[inline]
-    pub(crate) fn measure(self, delivery: &mut Delivery, took: Duration) {
+    pub fn measure(self, delivery: &mut Delivery, took: Duration) {
         if delivery.turn.is_some() || delivery.watch.is_some() || took >= SLOW_FROM {
             self.measure_slow(delivery, took);
         }

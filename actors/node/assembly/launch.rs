@@ -39,7 +39,7 @@ pub(super) async fn launch(
         return Err(StartError::Store(error.to_string()));
     }
 
-    let reports = Arc::new(reports::partitions(parts, &kinds));
+    let reports = Arc::new(reports::partitions(parts));
     let actors = ActorSettings {
         coordinator: settings.coordinator.clone(),
         membership: settings.membership.clone(),
@@ -106,7 +106,7 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(uncounted_replicas::quarantine_abandoned(runtime.replication.clone()));
     lifecycle.spawn_until_stopping(reports::placement(parts).follow());
-    lifecycle.spawn_until_stopping(runtime.entities.per_node.in_place.keep_alive());
+    lifecycle.spawn_until_stopping(runtime.in_place.keep_alive());
     lifecycle.spawn_until_stopping(restores::follow(
         runtime.lease_guard.restore_pause().clone(),
         runtime.worker_table.clone(),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use crate::calls::KindsByGroup;
 use crate::node::health::actor_reports::ActorProblems;
 use crate::node::health::call_reports::CallReports;
 use crate::node::health::link_reports::LinkReports;
@@ -16,7 +15,7 @@ use crate::node::replication::capacity::CapacityReports;
 use crate::node::replication::disk_stalls::DiskStalls;
 use crate::usage::ThreadMeter;
 
-pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionReports {
+pub(super) fn partitions(parts: &NodeParts) -> PartitionReports {
     let directories = UnservedDirectories::new(
         parts.runtime.replication.clone(),
         parts.runtime.names.table().clone(),
@@ -30,7 +29,7 @@ pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionRe
         parts.runtime.replication.clone(),
         &parts.runtime.lease_guard,
         directories,
-        crate::entities::kinds_in(&kinds.users),
+        parts.runtime.extension.as_deref(),
     )
 }
 
@@ -72,7 +71,7 @@ pub(super) fn capacity(parts: &NodeParts) -> CapacityReports {
         &parts.hub,
         Arc::clone(&parts.view),
         parts.runtime.replication.clone(),
-        Arc::clone(&parts.runtime.entities.per_node.message_budget),
+        parts.runtime.extension.clone(),
         parts.runtime.ports.coordinator.clone(),
     )
 }
@@ -109,7 +108,8 @@ pub(super) fn placement(parts: &NodeParts) -> PlacementReports {
         clock: parts.clock,
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
-        entities: parts.runtime.entities.clone(),
+        has_effects: parts.runtime.extension.as_ref().is_some_and(|it| it.declared().has_effects),
+        in_place: Arc::clone(&parts.runtime.in_place),
         name_table: parts.runtime.names.table().clone(),
         worker_table: parts.runtime.worker_table.clone(),
         progress: parts.runtime.progress.clone(),

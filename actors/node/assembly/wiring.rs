@@ -98,10 +98,9 @@ impl CommonParts {
         let names = Kinds::new(vec![directory]).expect("one kind, with names of its own");
         let kinds = KindsByGroup { users, names };
         let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
-        let per_node = crate::entities::kinds_in(&kinds.users).per_node;
-        per_node.actor_tracker.get_or_init(|| lease_guard.actor_tracker().clone());
-        // The cached states must leave half of the memory for the entities that handle messages.
-        per_node.decoded_states.set_len_max(budget.active() / 2);
+        if let Some(extension) = &settings.extension {
+            extension.handle_start(lease_guard.actor_tracker(), budget);
+        }
 
         Self {
             id,
@@ -300,7 +299,8 @@ fn local_runtime(
         names,
         exchange,
         capacity_waits: CapacityWaits::new(id.clone(), &network.hub),
-        entities: crate::entities::kinds_in(&common.kinds.users),
+        extension: settings.extension.clone(),
+        in_place: settings.extension.as_ref().map(|it| it.in_place()).unwrap_or_default(),
         progress: watch::Sender::default(),
         ports,
         delivery_lock: Mutex::default(),
@@ -334,15 +334,12 @@ fn replication(
 }
 
 fn router(common: &CommonParts, transport: &Transport, worker_table: &WorkerTable) -> Router {
-    let entities = crate::entities::worker_kind(crate::entities::EntityKinds::default());
-    let built_in = Kinds::new(vec![entities]).expect("one built-in kind");
     Router::new(
         common.id.clone(),
         worker_table.clone(),
         common.kinds.clone(),
         common.lease_guard.clone(),
         transport.clone(),
-        built_in,
     )
 }
 

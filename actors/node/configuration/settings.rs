@@ -22,6 +22,7 @@ use tumen_core::names::children::placement_registry::PlacementRegistry;
 use crate::clock::Clock;
 use crate::cluster::arbiter::Arbiter;
 use crate::cluster::consensus;
+use crate::extension::{Declared, Extension};
 use crate::names::children::child::ChildKinds;
 use crate::names::registry::conflicts::Resolver;
 use crate::replication::Pace;
@@ -76,6 +77,8 @@ pub struct Settings {
     pub is_caller: bool,
     /// The names of the kinds that the program declares as removed.
     pub removed_kinds: std::collections::BTreeSet<String>,
+    /// The runtime on top of the kernel. Its [worker](Extension::worker_kind) must be among the node's kinds.
+    pub extension: Option<Arc<dyn Extension>>,
     /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the
     /// node stops.
     pub supervisor: Option<ActorCell>,
@@ -150,6 +153,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// What the application has registered with the extension.
+    pub(crate) fn declared_in_extension(&self) -> Declared {
+        self.extension.as_ref().map(|it| it.declared()).unwrap_or_default()
+    }
+
     /// Place of the node's durable data, if it has any.
     pub(crate) fn storage(&self) -> Option<DataDir> {
         self.simulated_disk

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use tumen_core::cluster::deploys::stored_kinds::{DataKind, DataKinds, DeclaredKinds, KindHistory};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot};
-use tumen_core::table::entities::WORKER_KIND;
 
 use crate::calls::Kinds;
 use crate::cluster::pubsub::Hub;
@@ -44,10 +43,10 @@ impl KindGuard {
         let mut declared = DeclaredKinds { removed: settings.removed_kinds.clone(), ..Default::default() };
         // A node that hosts no partitions can't hide their data.
         if settings.weight > 0 {
-            let workers = kinds.iter().filter(|it| it.is_replicated() && it.name.as_str() != WORKER_KIND);
+            let workers = kinds.iter().filter(|it| it.is_replicated() && !it.runs_entities());
             declared.registered.extend(workers.map(|kind| DataKind::Worker(kind.name.to_string())));
-            let entities = crate::entities::kinds_in(kinds).all;
-            declared.registered.extend(entities.iter().map(|kind| DataKind::Entity(kind.name.to_owned())));
+            let entities = settings.declared_in_extension().kinds;
+            declared.registered.extend(entities.into_iter().map(|name| DataKind::Entity(name.to_owned())));
         }
         Self { declared, reports: RetainedReport::new(hub, "stored-kinds"), memory: Mutex::default() }
     }

@@ -36,9 +36,7 @@ use tumen_core::sorting::SharedSort;
 
 pub(crate) use self::conditions::nodes_with_read_only_workers;
 pub(crate) use self::directories::UnservedDirectories;
-use super::entity_reports::EntityReports;
 use super::events::Event;
-use super::message_reports::MessageReports;
 use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
@@ -46,7 +44,7 @@ use crate::cluster::LeaseGuard;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::health_monitor::{HealthInputs, Source};
 use crate::cluster::pubsub::Hub;
-use crate::entities::EntityKinds;
+use crate::extension::{Extension, HealthReports};
 use crate::maintenance_timer;
 use crate::node::membership::cluster_view::{ClusterView, LostPartitions};
 use crate::replication::Replication;
@@ -92,8 +90,7 @@ pub(crate) struct PartitionReports {
     restore_pause: RestorePause,
     departure: OwnDeparture,
     directories: UnservedDirectories,
-    entities: EntityReports,
-    letters: MessageReports,
+    extension: Option<Box<dyn HealthReports>>,
     health: RetainedReport<HealthReport>,
     lost: RetainedReport<LossReport>,
     unreadable: RetainedReport<UnreadableReport>,
@@ -113,11 +110,10 @@ impl PartitionReports {
         replication: Replication,
         lease_guard: &LeaseGuard,
         directories: UnservedDirectories,
-        entity_kinds: EntityKinds,
+        extension: Option<&dyn Extension>,
     ) -> Self {
         let restore_pause = lease_guard.restore_pause().clone();
-        let letters = MessageReports::new(entity_kinds.clone(), restore_pause.clone(), hub);
-        let entities = EntityReports::new(entity_kinds, hub);
+        let extension = extension.map(|it| it.health_reports(hub, &restore_pause));
         Self {
             departure: OwnDeparture::new(id.clone()),
             id,
@@ -126,8 +122,7 @@ impl PartitionReports {
             replication,
             restore_pause,
             directories,
-            entities,
-            letters,
+            extension,
             health: RetainedReport::new(hub, "health").warn_on_failure(),
             lost: RetainedReport::new(hub, "lost").warn_on_failure(),
             unreadable: RetainedReport::new(hub, "unreadable").warn_on_failure(),
@@ -176,8 +171,9 @@ impl PartitionReports {
         health.record(Source::new("departure"), has_left.then_some(Reason::NodeLeft));
         health.record(conditions::SOURCE, self.conditions());
         health.record(damage::SOURCE, self.collect_damage());
-        health.record(Source::new("messages"), self.letters.reasons(self.clock.unix()));
-        health.record(Source::new("entities"), self.entities.reasons());
+        if let Some(extension) = &self.extension {
+            health.record(Source::new("extension"), extension.reasons(self.clock.unix()));
+        }
 
         let pins = snapshot.as_ref().map(|it| Pins::of(configuration, &it.members)).unwrap_or_default();
         let has_pinned_primaries = pins.partitions().next().is_some();
@@ -283,7 +279,7 @@ impl PartitionReports {
     }
 
     /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator. Also follows
-    /// the unreadable entities and the sent messages.
+    /// the extension's reports.
     pub(crate) async fn follow_unreadable(self: Arc<Self>, coordinator: ActorPort<AssignmentCoordinatorMsg>) {
         let mut own = BTreeMap::new();
         let mut reported = UnreadableReplicas::new();
@@ -300,7 +296,7 @@ impl PartitionReports {
             let mut all: UnreadableReplicas =
                 own.keys().map(|partition| (*partition, self.id.node.clone())).collect();
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
-            if self.entities.refresh(&snapshot) | self.letters.refresh(&snapshot, self.clock.unix()) {
+            if self.extension.as_ref().is_some_and(|it| it.refresh(&snapshot, self.clock.unix())) {
                 self.view.health.request_check();
             }
 

@@ -13,7 +13,7 @@ use crate::codec::{self, DecodeError};
 use crate::transport::CONTROL_LEN_MAX;
 
 /// Publishes this node's report whenever it changes, and collects the reports of all nodes.
-pub(crate) struct RetainedReport<T> {
+pub struct RetainedReport<T> {
     hub: Hub,
     topic: Topic,
     /// Maximum size of a received report in bytes.
@@ -25,7 +25,8 @@ pub(crate) struct RetainedReport<T> {
 }
 
 impl<T: PartialEq + Serialize + DeserializeOwned> RetainedReport<T> {
-    pub(crate) fn new(hub: &Hub, topic: &str) -> Self {
+    /// Creates the reports on a topic, whose name must be short.
+    pub fn new(hub: &Hub, topic: &str) -> Self {
         Self::with_len_max(hub, topic, CONTROL_LEN_MAX)
     }
 
@@ -41,7 +42,7 @@ impl<T: PartialEq + Serialize + DeserializeOwned> RetainedReport<T> {
     }
 
     /// As [`Self::replace`], but an empty report removes this node's, so that a cluster at rest retains nothing.
-    pub(crate) fn publish(&self, report: T) -> bool
+    pub fn publish(&self, report: T) -> bool
     where
         T: Default,
     {
@@ -78,7 +79,7 @@ impl<T: PartialEq + Serialize + DeserializeOwned> RetainedReport<T> {
     }
 
     /// Returns the well-formed reports of the boots that count. This node is a publisher like any other.
-    pub(crate) fn collect(&self, counts: impl Fn(&NodeBoot) -> bool) -> impl Iterator<Item = (NodeBoot, T)> {
+    pub fn collect(&self, counts: impl Fn(&NodeBoot) -> bool) -> impl Iterator<Item = (NodeBoot, T)> {
         self.decode(counts).filter_map(|(publisher, report)| Some((publisher, report.ok()?)))
     }
 

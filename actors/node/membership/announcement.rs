@@ -15,7 +15,7 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
     let serves = !settings.is_caller;
     let has_strong_kind = kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong));
     let children = &settings.child_kinds;
-    let entities = crate::entities::kinds_in(kinds).all;
+    let declared = settings.declared_in_extension();
     let marks = [
         (Mark::InMemory, settings.storage().is_none()),
         (Mark::Bootstraps, settings.may_bootstrap),
@@ -26,7 +26,7 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
         (Mark::StartsCanFail, serves && kinds.iter().any(|kind| kind.has_start)),
         (Mark::StrongKind, serves && has_strong_kind),
-        (Mark::Projects, serves && entities.iter().any(|kind| !kind.projections.is_empty())),
+        (Mark::Projects, serves && declared.has_projections),
     ];
 
     let coordinator::Config { release, upgrade, chosen_mode, .. } = settings.coordinator;
@@ -34,7 +34,7 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         workers: kinds.iter().map(|kind| kind.name.clone()).collect(),
         children: children.iter().cloned().collect(),
         unbalanced: children.iter().filter(|kind| !children.policy(kind).is_rebalanced()).cloned().collect(),
-        entities: entities.iter().map(|kind| kind.name).collect(),
+        entities: declared.kinds.into_iter().collect(),
         marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),
         labels: settings.labels.clone(),
         own_lease: settings.own_lease,

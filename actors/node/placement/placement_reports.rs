@@ -20,7 +20,6 @@ use tumen_core::cluster::placement::failed_starts::{
     FailedStarts, FailedStartsReport, Reports, Whereabouts, WorkerId,
 };
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::{GroupId, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::supervision::{ActorName, Role, Trouble};
 
@@ -28,7 +27,7 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
-use crate::entities::EntityKinds;
+use crate::extension::InPlace;
 use crate::names::{NameTable, has_children_for_others};
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
@@ -48,7 +47,8 @@ pub(crate) struct PlacementReports {
     pub(crate) clock: Clock,
     pub(crate) hub: Hub,
     pub(crate) view: Arc<ClusterView>,
-    pub(crate) entities: EntityKinds,
+    pub(crate) has_effects: bool,
+    pub(crate) in_place: Arc<InPlace>,
     pub(crate) name_table: NameTable,
     pub(crate) worker_table: WorkerTable,
     pub(crate) progress: watch::Sender<SnapshotProgress>,
@@ -114,17 +114,14 @@ impl PlacementReports {
     /// Returns whether an attempt of an effect runs on this node, or can still begin. A report of only the running
     /// ones could reach the leader after it has removed the node.
     fn may_run_in_place(&self, snapshot: &Snapshot) -> bool {
-        let has_effects = self.entities.all.iter().any(|kind| kind.effects.len() > kind.projections.len());
-        if !has_effects || self.entities.per_node.in_place.is_closed() {
+        if !self.has_effects || self.in_place.is_closed() {
             return false;
         }
 
         let is_leaving =
             snapshot.member(self.id.node.as_str()).is_some_and(|it| it.status == Status::Leaving);
         let mut primaries = snapshot.partitions().filter_map(|(_, assignment)| snapshot.primary(assignment));
-        !is_leaving
-            || primaries.any(|it| *it.id() == self.id)
-            || self.entities.per_node.in_place.has_attempts()
+        !is_leaving || primaries.any(|it| *it.id() == self.id) || self.in_place.has_attempts()
     }
 
     /// Lets the leader remove the leaving members whose children have moved, and whose effects have finished. An
@@ -275,7 +272,7 @@ impl LackReports {
         for member in serving().filter(|member| member.info.weight > 0 && *member.id() == node.id) {
             let mut lacking = programs.lacking_on(&member.info);
             if lacking.iter().any(|kind| matches!(kind, PartitionKind::Entity(_))) {
-                lacking.retain(|kind| *kind != PartitionKind::Worker(WORKER_KIND));
+                lacking.retain(|kind| *kind != PartitionKind::ENTITY_WORKER);
             }
             for kind in &lacking {
                 if let Some(calls) = snapshot.calls_failing_without(member, *kind) {

@@ -10,7 +10,6 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::replication::capacity::{
     Budget, ByteSize, CHECK_EVERY, Level, Remedies, Resource, ResourceReport, Shortages, TableLens,
 };
-use tumen_core::entities::messages::BudgetUse;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 
@@ -18,7 +17,7 @@ use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::health_monitor::Source;
 use crate::cluster::pubsub::Hub;
-use crate::entities::MessageBudget;
+use crate::extension::Extension;
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::overload::capacity::{Meter, Usage};
@@ -42,7 +41,7 @@ const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct CapacityReports {
     view: Arc<ClusterView>,
     replication: Replication,
-    message_budget: Arc<MessageBudget>,
+    extension: Option<Arc<dyn Extension>>,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
     shortages: RetainedReport<Vec<ResourceReport>>,
     tables: RetainedReport<TableLens>,
@@ -62,12 +61,12 @@ impl CapacityReports {
         hub: &Hub,
         view: Arc<ClusterView>,
         replication: Replication,
-        message_budget: Arc<MessageBudget>,
+        extension: Option<Arc<dyn Extension>>,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
     ) -> Self {
         let shortages = RetainedReport::with_len_max(hub, "capacity", REPORTS_LEN_MAX);
         let tables = RetainedReport::with_len_max(hub, "capacity-tables", TABLES_LEN_MAX);
-        Self { view, replication, message_budget, coordinator, shortages, tables }
+        Self { view, replication, extension, coordinator, shortages, tables }
     }
 
     /// Measures until the node stops.
@@ -102,7 +101,7 @@ impl CapacityReports {
                 self.publish_tables(&usage);
             }
 
-            self.limit_messages(&usage);
+            self.pass_on_memory_limit(&usage);
             let is_ample = usage.budgets.iter().all(|budget| budget.slack > AMPLE);
             self.replication.handle_usage(usage);
 
@@ -112,11 +111,12 @@ impl CapacityReports {
         }
     }
 
-    fn limit_messages(&self, usage: &Usage) {
+    fn pass_on_memory_limit(&self, usage: &Usage) {
+        let Some(extension) = &self.extension else { return };
         let Some(memory) = usage.budgets.iter().find(|it| it.resource == Resource::Memory) else { return };
         let Some(snapshot) = self.view.snapshots.newest() else { return };
         let replicas = snapshot.users().spec.replication.min(snapshot.servers().count() as u32);
-        self.message_budget.set_limit(BudgetUse::limit_for(memory.limit, replicas));
+        extension.handle_memory_limit(memory.limit, replicas);
     }
 
     /// Follows the reports until the node stops. This is separate from [`Self::measure`], which a stalled disk can

@@ -54,7 +54,7 @@ struct Waiter {
 
 /// A permit, or the wait for one. Dropping it frees either.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub struct Permit {
     limit: Arc<ConcurrencyLimit>,
     request: Request,
     ticket: Ticket,
@@ -62,7 +62,8 @@ pub(crate) struct Permit {
 }
 
 impl ConcurrencyLimit {
-    pub(crate) fn new(size: Size) -> Arc<Self> {
+    /// Creates a limit whose permits are all free.
+    pub fn new(size: Size) -> Arc<Self> {
         let state = State { limit: Limit::new(size), windows: [(MonotonicTime::ZERO, Totals::default()); 2] };
         Arc::new(Self { origin: Instant::now(), state: Mutex::new(state) })
     }
@@ -72,7 +73,8 @@ impl ConcurrencyLimit {
         self.state.lock().limit.expect_calls();
     }
 
-    pub(crate) fn size(&self) -> Size {
+    /// The present size of the limit.
+    pub fn size(&self) -> Size {
         self.state.lock().limit.size()
     }
 
@@ -120,7 +122,7 @@ impl ConcurrencyLimit {
     }
 
     /// Requests a permit.
-    pub(crate) fn request(self: &Arc<Self>, request: Request) -> Permit {
+    pub fn request(self: &Arc<Self>, request: Request) -> Permit {
         let waiter = Arc::<Waiter>::default();
         let ticket = self.update(|limit, now| limit.push(now, &request, Arc::clone(&waiter)));
         Permit { limit: Arc::clone(self), request, ticket, waiter }
@@ -177,7 +179,7 @@ impl Permit {
     }
 
     /// Waits until it is granted.
-    pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
+    pub fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         self.waiter.waker.register(cx.waker());
         if self.is_granted() { Poll::Ready(()) } else { Poll::Pending }
     }

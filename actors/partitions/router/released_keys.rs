@@ -23,7 +23,7 @@ pub(super) struct ReleasedKeys(Mutex<SortedMap<(PartitionId, bool), Vec<u128>>>)
 
 impl Router {
     /// Deletes the keys of handlers that won't run again, and of the others those whose calls have changed nothing.
-    pub(crate) async fn release_keys(&self, ended: Vec<DerivedKeys>) {
+    pub async fn release_keys(&self, ended: Vec<DerivedKeys>) {
         {
             let mut waiting = self.shared.released_keys.0.lock();
             let has_sender = !waiting.is_empty();

@@ -20,7 +20,8 @@ use tumen_core::wire::StableHasher;
 
 use super::call::{Call, no_deduplication_error};
 use super::{CallOptions, LIST_WORKERS, Router, Target};
-use crate::calls::worker::{DuplicateHandling, Kinds};
+use crate::calls::built_in::BuiltInRequests;
+use crate::calls::worker::DuplicateHandling;
 use crate::codec;
 use crate::transport::Deadline;
 
@@ -48,15 +49,15 @@ impl Description {
 /// The message types that this node knows without a registration.
 pub(super) struct Unregistered {
     /// The requests to entities and about sessions, which are the same in all programs.
-    built_in: Kinds,
+    built_in: BuiltInRequests,
     learned: ArcSwap<SortedMap<MessageId, Description>>,
     /// Hash of the boots that gave the descriptions.
     boots: AtomicU64,
 }
 
 impl Unregistered {
-    pub(super) fn new(built_in: Kinds) -> Self {
-        Self { built_in, learned: ArcSwap::default(), boots: AtomicU64::new(0) }
+    pub(super) fn new() -> Self {
+        Self { built_in: BuiltInRequests::new(), learned: ArcSwap::default(), boots: AtomicU64::new(0) }
     }
 
     /// Forgets the descriptions if a node has started or stopped, because a deploy can change a kind.

@@ -100,7 +100,7 @@ pub struct RunningRequest<'a> {
 
 impl WorkerLog {
     /// Returns whether a partition may grow, as far as this node knows.
-    pub(crate) fn has_capacity_in(&self, partition: PartitionId) -> bool {
+    pub fn has_capacity_in(&self, partition: PartitionId) -> bool {
         self.services.capacity.write_gate().check_capacity(partition).is_ok()
     }
 
@@ -138,7 +138,7 @@ impl WorkerLog {
     }
 
     /// The first epoch after the partition's last accepted loss. Zero if it has had none.
-    pub(crate) fn last_loss(&self) -> Epoch {
+    pub fn last_loss(&self) -> Epoch {
         let snapshot = self.services.local.newest_snapshot();
         snapshot.map_or(Epoch::ZERO, |snapshot| {
             AcceptedLosses::recorded_in(&snapshot).last_of(self.fence.partition)
@@ -167,12 +167,12 @@ impl WorkerLog {
 
     /// Returns whether the worker has to call [`Self::wait_for_credit`] before it continues.
     #[inline]
-    pub(crate) fn must_wait(&self) -> bool {
+    pub fn must_wait(&self) -> bool {
         self.must_wait.load(Ordering::Relaxed)
     }
 
     /// Sends what was logged, and waits until nodes with little capacity allow further writes.
-    pub(crate) async fn wait_for_credit(&self) {
+    pub async fn wait_for_credit(&self) {
         self.must_wait.store(false, Ordering::Relaxed);
         self.flush();
         self.services.capacity.write_gate().wait_for_credit().await;
@@ -186,18 +186,18 @@ impl WorkerLog {
     }
 
     /// Id of the worker's kind in log entries.
-    pub(crate) fn kind(&self) -> KindId {
+    pub fn kind(&self) -> KindId {
         self.id.clone()
     }
 
     /// Locks the log for a worker that runs several handlers at a time.
-    pub(crate) fn lock(&self, now: MonotonicTime) -> LockedLog<'_> {
+    pub fn lock(&self, now: MonotonicTime) -> LockedLog<'_> {
         LockedLog { log: self, primary: self.replica.lock_primary(), now }
     }
 
     /// Responds to read-only requests, once the entries that they have seen are committed. The caller must call
     /// [`Self::flush`] afterwards.
-    pub(crate) fn finish_reads(&self, reads: Vec<PendingReply>) {
+    pub fn finish_reads(&self, reads: Vec<PendingReply>) {
         if reads.is_empty() {
             return;
         }
@@ -209,7 +209,7 @@ impl WorkerLog {
 
     /// Returns the position of values that were just read, if they may leave now: they are committed and in the journal, and
     /// the lease is still valid. Otherwise they need [`Self::finish_reads`].
-    pub(crate) fn confirm_reads(&self) -> Option<LogPosition> {
+    pub fn confirm_reads(&self) -> Option<LogPosition> {
         let end = PrimaryState::serving(self.replica.lock_primary().as_deref_mut(), &self.fence)
             .ok()?
             .committed_end(self.kind)?;
@@ -220,13 +220,13 @@ impl WorkerLog {
     }
 
     /// Returns whether a write quorum has everything that is committed, so that no failover undoes it in any mode.
-    pub(crate) fn has_quorum_for_commits(&self) -> bool {
+    pub fn has_quorum_for_commits(&self) -> bool {
         self.replica.lock_primary().is_some_and(|primary| primary.has_quorum_for_commits())
     }
 
     /// Returns the end of the log, and a channel that receives when a write quorum has it, in every mode. `None`: the end is
     /// still `awaited`.
-    pub(crate) fn wait_for_quorum(
+    pub fn wait_for_quorum(
         &self,
         awaited: Option<u64>,
     ) -> Result<Option<(u64, oneshot::Receiver<()>)>, CallError> {
@@ -435,7 +435,7 @@ impl Drop for OpenConsistentSnapshot {
 
 /// A log that is locked for the requests of one batch. They log no steps. No handler may run meanwhile, and the caller must call
 /// [`WorkerLog::flush`] afterwards.
-pub(crate) struct LockedLog<'a> {
+pub struct LockedLog<'a> {
     log: &'a WorkerLog,
     /// `None`: the replica is no longer primary.
     primary: Option<MappedMutexGuard<'a, PrimaryState>>,
@@ -444,7 +444,7 @@ pub(crate) struct LockedLog<'a> {
 
 impl LockedLog<'_> {
     /// See [`WorkerLog::begin_request`]. Complete the request with [`Self::finish`] or [`Self::abandon`].
-    pub(crate) fn begin(&mut self, delivery: &mut Delivery) -> Result<(), AttemptOutcome> {
+    pub fn begin(&mut self, delivery: &mut Delivery) -> Result<(), AttemptOutcome> {
         self.begin_request(Some(delivery))
     }
 
@@ -475,11 +475,7 @@ impl LockedLog<'_> {
     ///
     /// # Errors
     /// Nothing was logged, and the request was answered with this error.
-    pub(crate) fn finish(
-        &mut self,
-        response: Option<PendingReply>,
-        changes: Changes,
-    ) -> Result<(), CallError> {
+    pub fn finish(&mut self, response: Option<PendingReply>, changes: Changes) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
 
@@ -501,41 +497,41 @@ impl LockedLog<'_> {
     }
 
     /// Logs changes, and replaces idempotency keys in the same entry.
-    pub(crate) fn append_with_keys(&mut self, changes: Changes, keys: NewKeys<'_>) -> Result<(), CallError> {
+    pub fn append_with_keys(&mut self, changes: Changes, keys: NewKeys<'_>) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
         self.serving()?.append_with_keys(now, &log.fence, changes, keys)
     }
 
     /// Deletes the idempotency keys of these owners.
-    pub(crate) fn forget_keys(&mut self, owners: Vec<u64>) -> Result<(), CallError> {
+    pub fn forget_keys(&mut self, owners: Vec<u64>) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         self.serving()?.change_keys(now, &log.fence, &KeyOrder::Forget(owners)).map(drop)
     }
 
     /// The position of the next entry. Meaningless if the log rejects entries.
-    pub(crate) fn next_position(&mut self) -> LogPosition {
+    pub fn next_position(&mut self) -> LogPosition {
         let end = self.serving().map_or(0, |primary| primary.log_end());
         LogPosition::new(self.log.fence.epoch, end + 1)
     }
 
     /// Returns an epoch such that no primary between it and the current epoch has logged data.
-    pub(crate) fn previous_epoch(&mut self) -> Result<Epoch, CallError> {
+    pub fn previous_epoch(&mut self) -> Result<Epoch, CallError> {
         self.serving()?.previous_epoch().ok_or(CallError::NotReady)
     }
 
     /// Number of entries that no write quorum has.
-    pub(crate) fn lag(&mut self) -> u64 {
+    pub fn lag(&mut self) -> u64 {
         self.serving().map_or(0, |primary| primary.lag())
     }
 
     /// Id of the worker's kind in log entries.
-    pub(crate) fn kind(&self) -> KindId {
+    pub fn kind(&self) -> KindId {
         self.log.kind()
     }
 
     /// Abandons a request whose handler will never return.
-    pub(crate) fn abandon(&mut self, delivery: &Delivery) {
+    pub fn abandon(&mut self, delivery: &Delivery) {
         if let (Some(primary), Some(identity)) = (&mut self.primary, &delivery.identity) {
             primary.abandon_request(&self.log.fence, identity);
         }

@@ -138,9 +138,11 @@ pub(crate) struct Handled {
 
 /// The idempotency keys of a backup, and the rows of the present keys that they replace.
 #[derive(Clone, Copy)]
-pub(crate) struct NewKeys<'a> {
-    pub(crate) deleted: &'a [Row],
-    pub(crate) keys: &'a [CopiedKey],
+pub struct NewKeys<'a> {
+    /// The rows of the present keys.
+    pub deleted: &'a [Row],
+    /// The keys of the backup.
+    pub keys: &'a [CopiedKey],
 }
 
 impl PrimaryState {

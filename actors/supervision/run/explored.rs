@@ -56,7 +56,7 @@ impl SupervisedInstance {
 
 impl<F> Run<'_, F> {
     /// Makes it the attempt of an effect. Attempts are counted, so `effects/explored.rs` decides which of them fail.
-    pub(crate) const fn of_attempt(mut self) -> Self {
+    pub const fn of_attempt(mut self) -> Self {
         self.guard.explored.is_attempt = true;
         self
     }

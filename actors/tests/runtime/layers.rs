@@ -1,6 +1,6 @@
-//! In `core`, `actors` and `src`, each top-level module uses only those below it. The modules under `node` and its features
-//! form no circle, and the items of `node.rs` count as one of them. The features under `entities` have an order too, and no circle
-//! among their files has more than four. A call of a method names no module, so it doesn't count.
+//! In `core`, `actors`, `entities` and `src`, each top-level module uses only those below it. The modules under `node` and its
+//! features form no circle, and the items of `node.rs` count as one of them. The features under `core/entities` have an order too.
+//! No circle among the files of entities has more than four. A call of a method names no module, so it doesn't count.
 //!
 //! A path counts for the module that it names, and for the one that defines its item, so a re-export hides nothing. Comments
 //! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file or under `entities`, which keeps
@@ -18,7 +18,7 @@ const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encodi
                           storage assignment table reserved cluster partitions entities supervision crashes names backup load call_chain call_header topics";
 
 const ACTORS_ORDER: &str = "task striped actor_port maintenance_timer log_limit subscription restore_pause node_supervisor crashes trace caller overload call_chain \
-                            usage supervision transport cluster alarm tasks streams calls replication partitions entities names topics node";
+                            usage supervision transport cluster alarm tasks streams calls replication partitions extension names topics node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
                          methods timers entity_kinds logs health reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
@@ -26,8 +26,8 @@ const SRC_ORDER: &str = "text https address error audit arbiter config telemetry
 
 const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches projections effects backup";
 
-const ACTORS_ENTITIES_ORDER: &str = "replies per_node scope kind partition indexes messages watches projections effects handlers \
-                                     schedules backup host worker";
+const ENTITIES_ORDER: &str = "decisions replies per_node scope kind partition indexes messages watches projections effects handlers \
+                              schedules backup host worker health extension";
 
 /// The names of the features, which are the same in each crate. `docs/internals/architecture.md` has a row for each.
 const FEATURES: &str = "membership consensus placement replication workers children registry delivery entities messages topics \
@@ -47,7 +47,7 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
     ),
 ];
 
-/// Number of files in the largest circle under `entities`.
+/// Number of files in the largest circle among the files of entities.
 const CIRCLE_MAX: usize = 4;
 
 /// For each crate: the files that may import a module `migrations`, also that of another crate. They load values, or reject older nodes.
@@ -132,37 +132,48 @@ fn the_modules_of_src_node_form_no_circle() {
 }
 
 #[test]
-fn no_feature_of_entities_uses_a_higher_one() {
-    for (folder, order) in [("core", CORE_ENTITIES_ORDER), ("actors", ACTORS_ENTITIES_ORDER)] {
-        let order: Vec<&str> = order.split_whitespace().collect();
-        let source = Source::of_crate(folder);
-        let features = source.modules.iter().filter(|module| module.len() == 2 && module[0] == "entities");
-        let features: BTreeSet<&str> = features.map(|module| module[1].as_str()).collect();
-        assert_eq!(features, order.iter().copied().collect(), "give each module a place in the order");
+fn no_module_of_entities_uses_a_higher_one() {
+    assert_layers("entities", ENTITIES_ORDER);
+}
 
-        let rank = |module: &str| order.iter().position(|name| *name == module);
-        let mut uses = source.uses_within("entities", 1);
-        // It only re-exports.
-        uses.remove("entities.rs");
+#[test]
+fn no_feature_of_core_entities_uses_a_higher_one() {
+    let order: Vec<&str> = CORE_ENTITIES_ORDER.split_whitespace().collect();
+    let source = Source::of_crate("core");
+    let features = source.modules.iter().filter(|module| module.len() == 2 && module[0] == "entities");
+    let features: BTreeSet<&str> = features.map(|module| module[1].as_str()).collect();
+    assert_eq!(features, order.iter().copied().collect(), "give each module a place in the order");
 
-        let mut upward = Vec::new();
-        for (user, used) in uses {
-            upward.extend(used.into_iter().filter(|(used, _)| rank(used) > rank(&user)));
-        }
-        assert!(upward.is_empty(), "in {folder}: move the shared item down, or pass it in: {upward:#?}");
+    let rank = |module: &str| order.iter().position(|name| *name == module);
+    let mut uses = source.uses_within("entities", 1);
+    // It only re-exports.
+    uses.remove("entities.rs");
+
+    let mut upward = Vec::new();
+    for (user, used) in uses {
+        upward.extend(used.into_iter().filter(|(used, _)| rank(used) > rank(&user)));
     }
+    assert!(upward.is_empty(), "move the shared item down, or pass it in: {upward:#?}");
 }
 
 #[test]
 fn the_files_of_entities_form_only_small_circles() {
-    for folder in ["core", "actors"] {
-        let uses = Source::of_crate(folder).uses_within("entities", usize::MAX);
-        for file in uses.keys() {
-            let mut circle = reached_from(&uses, file);
-            circle.retain(|other| reached_from(&uses, other).contains(file.as_str()));
-            assert!(circle.len() <= CIRCLE_MAX, "in {folder}, these files all need each other: {circle:?}");
-        }
+    assert_small_circles(&Source::of_crate("core").uses_within("entities", usize::MAX));
+
+    // The top-level modules have an order, so no circle passes through two of them.
+    let source = Source::of_crate("entities");
+    for top in ENTITIES_ORDER.split_whitespace() {
+        assert_small_circles(&source.uses_within(top, usize::MAX));
     }
+}
+
+#[test]
+fn the_node_of_the_kernel_names_no_entity_module() {
+    let source = Source::of_crate("actors");
+    let in_node = source.mentions.iter().filter(|it| it.module[0] == "node");
+    let names_entities = |it: &&Mention| it.path.len() > 1 && it.path.iter().any(|name| name == "entities");
+    let files: Vec<_> = in_node.filter(names_entities).map(|it| &it.file).collect();
+    assert!(files.is_empty(), "use the trait `Extension` instead: {files:?}");
 }
 
 #[test]
@@ -243,6 +254,14 @@ fn assert_no_circle(folder: &str, top: &str) {
         circles.len(),
         circles[0]
     );
+}
+
+fn assert_small_circles(uses: &Uses) {
+    for file in uses.keys() {
+        let mut circle = reached_from(uses, file);
+        circle.retain(|other| reached_from(uses, other).contains(file.as_str()));
+        assert!(circle.len() <= CIRCLE_MAX, "these files all need each other: {circle:?}");
+    }
 }
 
 /// For each module: the modules that it uses, each with the import that shows it.

@@ -18,6 +18,11 @@ pub enum PartitionKind<'a> {
     Entity(&'a str),
 }
 
+impl PartitionKind<'_> {
+    /// The built-in kind of worker that runs all entities.
+    pub const ENTITY_WORKER: Self = Self::Worker(WORKER_KIND);
+}
+
 impl NodeInfo {
     /// Returns whether the node's program has a kind. A node that runs entities and doesn't list them counts as having all.
     pub fn runs(&self, kind: PartitionKind<'_>) -> bool {

@@ -10,7 +10,6 @@
 
 mod arbiter;
 mod lease;
-mod outbox;
 mod replication;
 #[path = "../logic/storms.rs"]
 mod storms;

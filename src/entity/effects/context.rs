@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_actors::entities::AttemptInfo;
+use tumen_entities::AttemptInfo;
 
 use crate::entity::{Entity, EntityRef};
 use crate::error::Result;

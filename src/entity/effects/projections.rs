@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tumen_actors::entities::{AttemptInfo, Batch, EffectError, EffectKind, EffectType};
 use tumen_actors::supervision::catch_panic;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::EffectPolicy;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::projections::{self, ProjectionInfo, Unread};
+use tumen_entities::{AttemptInfo, Batch, EffectError, EffectKind, EffectType};
 
 use super::{EffectContext, EffectId, classify};
 use crate::entity::{EntityEvents, state};

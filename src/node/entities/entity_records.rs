@@ -9,7 +9,6 @@ use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
-use tumen_actors::entities::{EntityKinds, ReadStateError};
 use tumen_core::cluster::deploys::programs::PartitionKind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{COUNT, GET, Page, RESTORE, SCAN, Scan};
@@ -17,6 +16,7 @@ use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, WORKER_KIND, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{Kind, PartitionId};
+use tumen_entities::{EntityKinds, ReadStateError};
 
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};

@@ -15,7 +15,6 @@ use futures_util::future::{BoxFuture, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use tumen_actors::entities::EntityKinds;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
@@ -26,6 +25,7 @@ use tumen_core::entities::indexes::requests::{
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{NodeName, PartitionId};
+use tumen_entities::EntityKinds;
 
 use self::agreements::{Agreements, primaries};
 use crate::error::{Error, Result};

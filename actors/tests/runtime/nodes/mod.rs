@@ -107,6 +107,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         is_caller: false,
         credentials: None,
         removed_kinds: Default::default(),
+        extension: None,
         supervisor: None,
         groups: vec![(GroupId::Users, spec)],
         seeds: seeds.iter().map(|n| format!("127.0.0.1:{}", 7000 + n)).collect(),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tumen_actors::entities::{EffectKind, EntityCounters};
+use tumen_entities::{EffectKind, EntityCounters};
 
 use super::page::{Kind, Page};
 use super::to_u64;

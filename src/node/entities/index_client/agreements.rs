@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use tumen_actors::entities::{EntityKinds, Index, IndexRow, IndexSource, RoundError};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -25,6 +24,7 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{NodeName, PartitionId, SortedMap};
+use tumen_entities::{EntityKinds, Index, IndexRow, IndexSource, RoundError};
 
 use crate::index_values::rows::split_value;
 use crate::message::{decode, encode};
