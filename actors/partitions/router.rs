@@ -45,7 +45,6 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tumen_core::MonotonicTime;
-use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::identity::LogPosition;
@@ -194,7 +193,6 @@ impl Router {
             return;
         }
         self.shared.unregistered.handle_snapshot(snapshot);
-        self.shared.casts.numbered.set_understood(snapshot.is_at(Release::V0_2_0));
         self.shared.lease_guard.actor_tracker().callers().forget_returned(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);

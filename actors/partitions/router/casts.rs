@@ -83,7 +83,7 @@ pub(super) struct Casts {
     budget: Arc<QueueBudget>,
     /// The remaining budget for batches in flight, in KiB.
     batch_room: Semaphore,
-    pub(super) numbered: NumberedRuns,
+    numbered: NumberedRuns,
     stopped: CancellationToken,
     /// Mirrors `stopped`, and can be read without a lock.
     is_stopped: AtomicBool,

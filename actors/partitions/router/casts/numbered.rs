@@ -5,7 +5,7 @@
 //! worker's state travel this way, and runs begin short.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -32,9 +32,7 @@ const ASK_EVERY: Duration = Duration::from_millis(20);
 
 /// What outlasts a queue, which exists only while it has casts.
 #[derive(Default)]
-pub(in crate::partitions::router) struct NumberedRuns {
-    /// False while a member may run 0.1.14.
-    are_understood: AtomicBool,
+pub(super) struct NumberedRuns {
     last_number: AtomicU64,
     windows: Mutex<BTreeMap<LineId, Window>>,
 }
@@ -47,14 +45,6 @@ struct Window {
 }
 
 impl NumberedRuns {
-    pub(in crate::partitions::router) fn set_understood(&self, are_understood: bool) {
-        self.are_understood.store(are_understood, Ordering::Relaxed);
-    }
-
-    pub(super) fn are_understood(&self) -> bool {
-        self.are_understood.load(Ordering::Relaxed)
-    }
-
     /// Returns the most casts that the next run may have. It starts at 1 again unless [`Self::widen`] follows.
     pub(super) fn take_window(&self, id: LineId, receiver: Boot) -> usize {
         let window = self.windows.lock().remove(&id);

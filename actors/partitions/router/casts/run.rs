@@ -331,7 +331,7 @@ impl Router {
             Doubt::Resend
         } else if kind.streams_casts {
             Doubt::DropAll
-        } else if self.shared.casts.numbered.are_understood() && kind.self_contained.contains(&message) {
+        } else if kind.self_contained.contains(&message) {
             Doubt::AskAgain
         } else {
             Doubt::DropOne
