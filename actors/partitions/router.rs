@@ -14,6 +14,17 @@
 //!
 //! A message that a replicated worker must apply only once carries an identity, by which its partition recognises a
 //! duplicate ([`client_session`]). [`retry`] decides when any call is retried.
+//!
+//! [`Router`] is the handle, and sends calls. Its other parts have their own types, with private fields:
+//!
+//! | Part | Task |
+//! |---|---|
+//! | [`Routes`] | Keeps the routing table |
+//! | [`KnownKinds`] | Knows the kind of each message type, and what a duplicate would do |
+//! | [`Receiver`] | Checks the fence and the lease, and delivers messages to this node's workers. It can't send calls |
+//! | [`ClientSessions`] | Numbers the requests to replicated workers |
+//! | [`Casts`] | Keeps the queues of casts, which a `LineSender` empties |
+//! | [`StateSender`], [`StateReceiver`] | Transfer the states of a previous cluster |
 
 mod actor;
 mod attempt;
@@ -24,6 +35,7 @@ mod counting;
 #[cfg(feature = "testing")]
 mod explored;
 mod keyed_call;
+mod known_kinds;
 mod local_call;
 mod local_worker;
 mod options;
@@ -32,14 +44,13 @@ mod receiving;
 mod released_keys;
 mod restores;
 mod retry;
+mod routes;
 mod state_transfer;
 mod unregistered;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -54,33 +65,33 @@ use tumen_core::partitions::routing::RoutingTable;
 pub use self::actor::{RouterActor, RouterMsg};
 pub(crate) use self::attempt::call_error_of;
 use self::call::Call;
-pub use self::call::Target;
 pub use self::casts::Cast;
 use self::casts::Casts;
 use self::client_session::ClientSessions;
 pub use self::keyed_call::KeyedMessage;
+use self::known_kinds::KnownKinds;
 pub(crate) use self::local_call::FailedLocalCall;
 pub use self::local_call::{LocalCall, LocalRequest};
 pub use self::local_worker::{WorkerRetry, WorkerRoute};
 pub use self::options::{CallOptions, IdempotencyKey, key_of_client};
-use self::received_runs::ReceivedRuns;
+use self::receiving::Receiver;
 use self::released_keys::ReleasedKeys;
+use self::routes::Routes;
+pub use self::routes::Target;
 pub use self::state_transfer::StateTransferReport;
-use self::state_transfer::StateTransfers;
-use self::unregistered::Unregistered;
+use self::state_transfer::{StateReceiver, StateSender};
 use super::worker_table::WorkerTable;
 use crate::calls::call_durations::CallDurations;
 use crate::calls::call_ids::CallIds;
 use crate::calls::local_reply::SharedTimer;
 use crate::calls::outcomes::CallOutcomes;
 use crate::calls::worker::KindsByGroup;
+use crate::calls::{StateMachine, WorkerFactory};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
 use crate::replication::EpochReleaser;
 use crate::transport::{Service, Transport};
 use crate::{codec, watch};
-use std::sync::OnceLock;
-use tokio::sync::Semaphore;
 
 /// Type of the request for a partition's [`RunningWorkers`]. The value is arbitrary, but must never change.
 const LIST_WORKERS: MessageId = MessageId(0x7475_6d65_6e2e_6c77);
@@ -104,27 +115,19 @@ pub struct Router {
 
 struct RouterParts {
     me: NodeBoot,
-    routing_table: ArcSwap<RoutingTable>,
-    /// Incremented after each change of the routing table. It invalidates each [`WorkerRoute`].
-    table_changes: AtomicU32,
-    version: watch::Sender<Version>,
     worker_table: WorkerTable,
-    /// Set when the node starts.
-    epoch_releaser: OnceLock<EpochReleaser>,
-    /// One for each partition that copies its state for a backup. More would only take threads from the application.
-    copy_turns: Arc<Semaphore>,
-    kinds: KindsByGroup,
     lease_guard: LeaseGuard,
     transport: Transport,
+    routes: Arc<Routes>,
+    kinds: KnownKinds,
+    receiver: Arc<Receiver>,
     client_sessions: ClientSessions,
-    state_transfers: StateTransfers,
+    state_sender: StateSender,
     casts: Casts,
-    received_runs: ReceivedRuns,
     durations: CallDurations,
     outcomes: Arc<CallOutcomes>,
     timer: SharedTimer,
     call_ids: CallIds,
-    unregistered: Unregistered,
     released_keys: ReleasedKeys,
 }
 
@@ -137,49 +140,57 @@ impl Router {
         lease_guard: LeaseGuard,
         transport: Transport,
     ) -> Self {
+        let routes = Arc::new(Routes::new());
+        let receiver = Arc::new(Receiver::new(
+            me.clone(),
+            Arc::clone(&routes),
+            kinds.clone(),
+            worker_table.clone(),
+            lease_guard.clone(),
+        ));
         let shared = RouterParts {
             call_ids: CallIds::new(&me, lease_guard.actor_tracker(), &transport),
             casts: Casts::new(Arc::clone(lease_guard.actor_tracker().queue_budget())),
-            me,
             timer: SharedTimer::new(transport.control_runtime()),
-            routing_table: ArcSwap::default(),
-            table_changes: AtomicU32::new(1),
-            version: watch::Sender::new(Version::ZERO),
+            state_sender: StateSender::new(
+                me.clone(),
+                Arc::clone(&routes),
+                Arc::clone(&receiver),
+                transport.clone(),
+                worker_table.merge_counters().clone(),
+            ),
+            me,
             worker_table,
-            epoch_releaser: OnceLock::new(),
-            copy_turns: Arc::new(Semaphore::new(1)),
-            kinds,
             lease_guard,
             transport,
+            routes,
+            kinds: KnownKinds::new(kinds),
+            receiver: Arc::clone(&receiver),
             client_sessions: ClientSessions::default(),
-            state_transfers: StateTransfers::default(),
-            received_runs: ReceivedRuns::default(),
             durations: CallDurations::default(),
             outcomes: Arc::new(CallOutcomes::new()),
-            unregistered: Unregistered::new(),
             released_keys: ReleasedKeys::default(),
         };
-        let router = Self { shared: Arc::new(shared) };
 
-        router.shared.call_ids.serve();
-        router.shared.transport.serve(Service::Partition, Arc::new(router.clone()));
-        router.shared.transport.serve_bulk(Service::Partition, Arc::new(router.clone()));
-        router
+        shared.call_ids.serve();
+        shared.transport.serve(Service::Partition, Arc::<Receiver>::clone(&receiver));
+        shared.transport.serve_bulk(Service::Partition, Arc::new(StateReceiver::new(receiver)));
+        Self { shared: Arc::new(shared) }
     }
 
     /// Returns whether this node has a kind of worker with this name.
     pub fn has_worker_kind(&self, name: &str) -> bool {
-        self.shared.kinds.users.iter().any(|kind| kind.name.as_str() == name)
+        self.shared.kinds.users().iter().any(|kind| kind.name.as_str() == name)
     }
 
     /// The current routing table.
     pub fn routing_table(&self) -> arc_swap::Guard<Arc<RoutingTable>> {
-        self.shared.routing_table.load()
+        self.shared.routes.table()
     }
 
     /// Receives the version of the routing table on every change.
     pub fn versions(&self) -> watch::Receiver<Version> {
-        self.shared.version.subscribe()
+        self.shared.routes.versions()
     }
 
     /// The node on which it runs.
@@ -189,27 +200,22 @@ impl Router {
 
     /// Replaces the routing table by that of `snapshot`, unless the current one is as new.
     fn update_table(&self, snapshot: &Snapshot) {
-        if snapshot.version <= self.shared.routing_table.load().version() {
+        if snapshot.version <= self.shared.routes.table().version() {
             return;
         }
-        self.shared.unregistered.handle_snapshot(snapshot);
+        self.shared.kinds.handle_snapshot(snapshot);
         self.shared.lease_guard.actor_tracker().callers().forget_returned(snapshot);
-        self.store_table(RoutingTable::new(snapshot));
-        self.shared.version.send_replace(snapshot.version);
-    }
-
-    fn store_table(&self, table: RoutingTable) {
-        self.shared.routing_table.store(Arc::new(table));
-        self.shared.table_changes.fetch_add(1, Ordering::Release);
+        self.shared.routes.replace(RoutingTable::new(snapshot));
+        self.shared.routes.announce(snapshot.version);
     }
 
     fn clear(&self) {
-        self.store_table(RoutingTable::default());
+        self.shared.routes.replace(RoutingTable::default());
         // Session ids belong to one cluster, and the next cluster starts its own. Because the table is empty now, no
         // later call opens a session in the previous cluster. A session that is still opening there is closed before it
         // gets its id.
         self.shared.client_sessions.end_all();
-        self.shared.version.send_replace(Version::ZERO);
+        self.shared.routes.announce(Version::ZERO);
     }
 
     /// Calls the worker that serves `key` in the users' group.
@@ -324,6 +330,36 @@ impl Router {
             let reply = self.call_partition(partition, LIST_WORKERS, Bytes::new(), options).await?;
             codec::decode(&reply, reply.len()).map_err(|err| CallError::Rejected(err.to_string().into()))
         })
+    }
+
+    /// Creates an empty state of a replicated kind, which belongs to no partition.
+    pub fn detached_state(&self, kind: &Kind) -> Option<Box<dyn StateMachine>> {
+        match &self.shared.kinds.users().iter().find(|hosted| hosted.name == *kind)?.factory {
+            WorkerFactory::Replicated(create) => Some(create()),
+            WorkerFactory::Unreplicated(_) => None,
+        }
+    }
+
+    /// Sends these states to the primaries of their partitions in the present cluster and waits until they are merged.
+    /// [`Replication::export_states`](crate::replication::Replication::export_states) wrote them in a cluster that
+    /// this node left. A state counts as merged once its changes are as durable as the replication mode promises.
+    ///
+    /// Each state is retried until it is merged, so this may never return; drop the future when the node stops. A state
+    /// that a primary rejects permanently is dropped, with an error in the log. That happens if its kind doesn't merge
+    /// there, if it is unreadable, if `merge` panics, or if the partition doesn't exist. Both clusters must have the
+    /// same number of partitions and the same partitioner.
+    pub async fn transfer_states(&self, states: Vec<(PartitionId, Kind, Bytes)>) -> StateTransferReport {
+        self.shared.state_sender.transfer_states(states).await
+    }
+
+    /// Sets the function that releases an epoch. Called once the node has started.
+    pub(crate) fn set_epoch_releaser(&self, releaser: EpochReleaser) {
+        self.shared.receiver.backups().set_epoch_releaser(releaser);
+    }
+
+    /// Closes the sessions without callers, so that the primaries can forget them.
+    pub fn end_sessions(&self) {
+        self.shared.client_sessions.close_unused(self);
     }
 
     fn now(&self) -> MonotonicTime {

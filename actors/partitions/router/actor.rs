@@ -59,7 +59,7 @@ impl Actor for RouterActor {
         match message {
             RouterMsg::Snapshot(snapshot) => self.router.update_table(&snapshot),
             RouterMsg::LeftCluster => self.router.clear(),
-            RouterMsg::Tick => self.router.tick(),
+            RouterMsg::Tick => self.router.shared.client_sessions.tick(&self.router),
         }
         Ok(())
     }

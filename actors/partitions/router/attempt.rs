@@ -1,7 +1,6 @@
 //! One attempt of a call: it gets the fence from the routing table, and goes to a local mailbox or over the data lane.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -10,23 +9,19 @@ use tokio::sync::oneshot;
 use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
 use tumen_core::ids::{GroupId, NodeName, Version};
-use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId};
 use tumen_core::partitions::routing::RouteError;
-use tumen_core::partitions::session::control::SessionControl;
 
 use super::Router;
-use super::call::{Call, Target};
-use super::receiving::{deliver_one, is_for_slot};
+use super::call::Call;
+use super::routes::Target;
 use crate::call_chain;
 use crate::caller::CallId;
 use crate::caller::changes;
-use crate::calls::body::Body;
-use crate::calls::delivery::{self, AttemptOutcome, Delivery};
+use crate::calls::delivery::{self, AttemptOutcome};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
-use crate::partitions::worker_table::WorkerSlot;
 use crate::transport::{Deadline, LaneError, Service};
 
 impl Router {
@@ -51,7 +46,7 @@ impl Router {
         deadline: Deadline,
         on_routed: impl FnOnce(&NodeName),
     ) -> (Version, Result<PendingReply, CallError>) {
-        let table = self.shared.routing_table.load();
+        let table = self.shared.routes.table();
         let partition = match call.target {
             Target::Key(key) | Target::SentKey(key) => table.partition_of(GroupId::Users, key),
             Target::Partition(partition) => Ok(partition),
@@ -71,7 +66,7 @@ impl Router {
         let header = Header { fence, message: call.message, identity };
         let mut callers =
             if fence.partition.group == GroupId::Users { call_chain::current() } else { CallChain::EMPTY };
-        if let Err(cycle) = self.check_cycle(&callers, &header) {
+        if let Err(cycle) = self.shared.kinds.check_cycle(&callers, &header) {
             return (table.version(), Err(cycle));
         }
 
@@ -87,7 +82,13 @@ impl Router {
         let extras = extras_of(call, callers);
         let id = call.number.map(|number| self.shared.call_ids.id_of(number));
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
-            self.send_local(id, header, call.body.clone(), extras, deadline)
+            PendingReply::Local(self.shared.receiver.deliver_local(
+                id,
+                header,
+                call.body.clone(),
+                extras,
+                deadline,
+            ))
         } else if let Some(extras) = extras {
             let body = extras.wrap(call.message, &call.body);
             self.send_remote(&primary.node, id, Header { message: WITH_HEADER, ..header }, &body, deadline)
@@ -106,67 +107,6 @@ impl Router {
         }
         let chained = CallHeader { chain: chain.clone(), ..CallHeader::default() }.wrap(message, &body);
         if chained.len() <= BODY_LEN_MAX { (WITH_HEADER, chained) } else { (message, body) }
-    }
-
-    /// Rejects a call to a worker that is itself waiting for this call. The entity worker does this check for its own
-    /// entities.
-    fn check_cycle(&self, callers: &CallChain, header: &Header) -> Result<(), CallError> {
-        if callers.is_empty() || header.message == SessionControl::message() {
-            return Ok(());
-        }
-        let kinds = &self.shared.kinds.users;
-        let kind = kinds.index_for(header.message).and_then(|at| kinds.iter().nth(at));
-        kind.map_or(Ok(()), |kind| callers.check_worker(&kind.name, header.fence.partition))
-    }
-
-    fn send_local(
-        &self,
-        id: Option<CallId>,
-        header: Header,
-        body: Bytes,
-        extras: Option<CallHeader>,
-        deadline: Deadline,
-    ) -> PendingReply {
-        let mut delivery = Delivery::unsent(header.message, Body::Encoded(body), deadline.instant());
-        delivery.identity = header.identity;
-        delivery.call_id = id;
-        delivery.arrived_at = Some(deadline.begun_at());
-        if let Some(extras) = extras {
-            delivery.set_header(extras);
-        }
-        delivery.unwrap_casts();
-
-        if is_for_slot(&delivery) {
-            return PendingReply::Local(self.send_to_slot(header.fence, delivery));
-        }
-
-        PendingReply::Local(match self.worker_for(header.fence, delivery.message) {
-            Ok((slot, kind)) => match slot.workers().get(kind) {
-                Some(worker) => worker.call(delivery),
-                None => delivery.reject(CallError::NotReady),
-            },
-            Err(failure) => delivery.reject(failure),
-        })
-    }
-
-    /// Sends a request that [concerns a whole partition](is_for_slot). Most of these reach no inbox, so they reply through a channel.
-    #[cold]
-    fn send_to_slot(&self, fence: Fence, mut delivery: Delivery) -> LocalReply {
-        let reply = delivery.open_channel();
-        let Some(delivery) = self.serve_for_slot(fence, delivery) else { return reply };
-
-        match self.worker_for(fence, delivery.message) {
-            Ok((slot, kind)) => deliver_one(&slot, kind, delivery),
-            Err(failure) => delivery.reply(Err(failure)),
-        }
-        reply
-    }
-
-    /// Returns the open slot of this fence, and the index of the worker that handles the message.
-    #[inline]
-    fn worker_for(&self, fence: Fence, message: MessageId) -> Result<(Arc<WorkerSlot>, usize), CallError> {
-        let kind = self.kind_for(fence.partition.group, message)?;
-        Ok((self.admit_slot(fence, self.now())?, kind))
     }
 
     #[inline(always)]

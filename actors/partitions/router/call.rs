@@ -17,7 +17,7 @@ use tumen_core::entities::messages::requests::DELIVER;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::entities::watches::events::WATCH;
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
-use tumen_core::ids::{GroupId, NodeName, PartitionId, Version};
+use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::reject_reason::{RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
@@ -26,12 +26,12 @@ use tumen_core::partitions::session::erasure::ERASE;
 
 use super::Router;
 use super::attempt::PendingReply;
-use super::casts::Cast;
 use super::client_session::{NumberedAttempt, NumberedSlot};
 use super::keyed_call::KeyDetails;
+use super::known_kinds::DESCRIBE;
 use super::options::CallOptions;
 use super::retry::RetryPolicy;
-use super::unregistered::DESCRIBE;
+use super::routes::Target;
 use crate::call_chain;
 use crate::caller::changes;
 use crate::calls::delivery::AttemptOutcome;
@@ -86,19 +86,6 @@ impl Call<'_> {
         self.record_position(&outcome);
         outcome.into_reply()
     }
-}
-
-/// Receiver of a call.
-#[derive(Clone, Copy, Debug)]
-pub enum Target<'a> {
-    /// The worker that serves this key in the users' group.
-    Key(&'a [u8]),
-    /// The worker of this partition.
-    Partition(PartitionId),
-    /// As [`Self::Key`], and the handler receives the key.
-    SentKey(&'a [u8]),
-    /// The worker of this cast.
-    Cast(&'a Cast),
 }
 
 /// The progress of a call. Most calls complete with their first attempt, which needs no separate future.
@@ -201,7 +188,8 @@ impl Router {
     }
 
     fn run_call_in_span<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
-        let partition = self.partition_of_target(&call.target).map(|id| id.to_string()).unwrap_or_default();
+        let partition =
+            self.shared.routes.partition_of(&call.target).map(|id| id.to_string()).unwrap_or_default();
         let outcome = |reply: &Reply| Outcome::of(reply.as_ref().err());
         call_chain::traced(Step::Call, &partition, None, self.run_call(call, false), outcome)
     }
@@ -260,8 +248,7 @@ impl Router {
     }
 
     pub(super) fn may_change(&self, call: &Call<'_>) -> bool {
-        let known = self.shared.kinds.of(call.group()).known_handling(call.message);
-        known.or_else(|| self.shared.unregistered.handling(call.message)) != Some(DuplicateHandling::ReadOnly)
+        self.shared.kinds.handling(call.group(), call.message) != Some(DuplicateHandling::ReadOnly)
             && (call.is_from_application() || call.group() == GroupId::Names)
     }
 
@@ -271,7 +258,7 @@ impl Router {
         if [CALL, QUERY].contains(&call.message) {
             return Some(Envelope::decode(&call.body)?.id.to_owned());
         }
-        let partition = self.partition_of_target(&call.target)?;
+        let partition = self.shared.routes.partition_of(&call.target)?;
         let kinds = self.shared.kinds.of(call.group());
         let kind = kinds.index_for(call.message).and_then(|index| kinds.iter().nth(index));
         Some(
@@ -285,8 +272,8 @@ impl Router {
     #[cold]
     fn report_dropped(&self, call: &Call<'_>) {
         let Some(number) = call.number else { return };
-        let Some(partition) = self.partition_of_target(&call.target) else { return };
-        if let Ok(route) = self.shared.routing_table.load().primary_of(partition) {
+        let Some(partition) = self.shared.routes.partition_of(&call.target) else { return };
+        if let Ok(route) = self.shared.routes.table().primary_of(partition) {
             self.shared.call_ids.report_dropped(self.shared.call_ids.id_of(number), Some(route.primary));
         }
     }
@@ -432,7 +419,7 @@ impl Router {
             }
             failure = retry_policy.check(&self.shared.lease_guard, version, failure).map_err(of_all_tries)?;
 
-            let partition = self.partition_of_target(&call.target);
+            let partition = self.shared.routes.partition_of(&call.target);
             let remaining = retry_policy.wait(self.versions(), partition, version, failure).await?;
 
             let (known, pending) = self.send_attempt(call, None, remaining);
@@ -444,17 +431,6 @@ impl Router {
                 },
                 Err(failure) => failure,
             };
-        }
-    }
-
-    /// Returns the partition of a target, if this node has a snapshot.
-    pub(super) fn partition_of_target(&self, target: &Target<'_>) -> Option<PartitionId> {
-        match target {
-            Target::Key(key) | Target::SentKey(key) => {
-                self.shared.routing_table.load().partition_of(GroupId::Users, key).ok()
-            }
-            Target::Partition(partition) => Some(*partition),
-            Target::Cast(cast) => Some(cast.partition),
         }
     }
 }

@@ -42,6 +42,7 @@ use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
 use self::cast_queue::{CastQueue, QueuedCast};
 use self::numbered::NumberedRuns;
 use self::run::{FailedTry, RUN_LEN_MAX};
+use super::known_kinds::KnownKinds;
 use super::retry::RetryBackoff;
 use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
@@ -99,6 +100,13 @@ pub(super) struct LineId {
     kind: Option<usize>,
 }
 
+/// Sends the casts of one queue. [`run`], [`numbered`] and [`batch`] each add one way to send them.
+struct LineSender<'a> {
+    router: &'a Router,
+    casts: &'a Casts,
+    id: LineId,
+}
+
 /// The maximum number of casts that a queue sends together. Each limit adapts to the number that the worker took last
 /// time.
 struct Pace {
@@ -106,6 +114,22 @@ struct Pace {
     run_len: usize,
     /// Set while runs are returned, such as during a move.
     backoff: Option<RetryBackoff>,
+}
+
+impl LineId {
+    /// Returns the queue for a message to a partition.
+    #[inline]
+    pub(super) fn of(kinds: &KnownKinds, partition: PartitionId, message: MessageId) -> Self {
+        Self { partition, kind: kinds.users().index_for(message) }
+    }
+
+    /// Returns the name of the queue's worker.
+    pub(super) fn receiver(self, kinds: &KnownKinds) -> ActorName {
+        match self.kind.and_then(|at| kinds.users().iter().nth(at)) {
+            Some(kind) => ActorName::worker(&kind.name, self.partition),
+            None => ActorName::new(Role::Worker, "unknown", self.partition.to_string()),
+        }
+    }
 }
 
 impl Cast {
@@ -236,7 +260,7 @@ impl Router {
     #[inline(always)]
     fn accept_cast(&self, cast: Cast, plain: Option<PlainBody>) -> Result<(), CallError> {
         let casts = &self.shared.casts;
-        let id = self.line_of(cast.partition, cast.message);
+        let id = LineId::of(&self.shared.kinds, cast.partition, cast.message);
         if casts.is_stopped() {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
@@ -244,25 +268,15 @@ impl Router {
         let method = cast.message;
         let is_idempotent = cast.is_idempotent;
         let Some(accepted) = casts.accept(id, QueuedCast::new(cast, plain)) else {
-            self.record_overflow(id, method, is_idempotent);
+            LineSender::new(self, id).record_overflow(method, is_idempotent);
             return Err(CallError::Overloaded);
         };
         changes::add();
         match accepted {
-            1 => self.continue_line(id),
+            1 => LineSender::new(self, id).continue_line(),
             count => release_in_long_burst(&casts.runtime, count),
         }
         Ok(())
-    }
-
-    #[cold]
-    fn record_overflow(&self, id: LineId, method: MessageId, is_idempotent: bool) {
-        let actor_tracker = self.shared.lease_guard.actor_tracker();
-        if self.travels_alone(id, method, is_idempotent) {
-            actor_tracker.record_unstreamed_overflow(&self.receiver_of(id), method);
-        } else {
-            actor_tracker.record_rejection(&self.receiver_of(id), None, method, Limit::Actor);
-        }
     }
 
     /// Waits until this node's casts have completed.
@@ -275,7 +289,7 @@ impl Router {
     /// Returns each worker for which casts of this node wait, with their number.
     pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         let lines = self.shared.casts.lines.lock();
-        lines.iter().map(|(id, line)| (self.receiver_of(*id), line.len())).collect()
+        lines.iter().map(|(id, line)| (id.receiver(&self.shared.kinds), line.len())).collect()
     }
 
     /// Drops the remaining casts, because this node stops.
@@ -287,15 +301,20 @@ impl Router {
     /// Runs a call once this node's earlier casts to the same worker have completed.
     pub(super) fn run_call_behind_casts<'a>(&'a self, mut call: Call<'a>) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
-            if let Some(partition) = self.partition_of_target(&call.target) {
+            if let Some(partition) = self.shared.routes.partition_of(&call.target) {
                 let deadline = Deadline::after(call.options.within);
                 let counted = self.count_unsent(&call, deadline);
-                let line = self.line_of(partition, call.message);
+                let line = LineId::of(&self.shared.kinds, partition, call.message);
                 let actor_tracker = self.shared.lease_guard.actor_tracker();
-                let sheds = || actor_tracker.sheds(&self.receiver_of(line).kind);
+                let sheds = || actor_tracker.sheds(&line.receiver(&self.shared.kinds).kind);
                 let waited = self.shared.casts.wait_for(line, call.message, call.options.within, sheds);
                 if let Err(rejection) = waited.await {
-                    actor_tracker.record_rejection(&self.receiver_of(line), None, call.message, Limit::Actor);
+                    actor_tracker.record_rejection(
+                        &line.receiver(&self.shared.kinds),
+                        None,
+                        call.message,
+                        Limit::Actor,
+                    );
                     counted.end(true);
                     return Err(rejection);
                 }
@@ -306,36 +325,57 @@ impl Router {
         })
     }
 
+    /// Returns the name that the receiver of a cast has in call chains.
+    pub fn label_of_receiver(&self, cast: &Cast) -> Option<ActorLabel> {
+        Some(worker_label(&self.shared.kinds.kind_of(cast.message)?.name, cast.partition))
+    }
+}
+
+impl<'r> LineSender<'r> {
+    fn new(router: &'r Router, id: LineId) -> Self {
+        Self { router, casts: &router.shared.casts, id }
+    }
+
+    #[cold]
+    fn record_overflow(&self, method: MessageId, is_idempotent: bool) {
+        let actor_tracker = self.router.shared.lease_guard.actor_tracker();
+        let receiver = self.id.receiver(&self.router.shared.kinds);
+        if self.travels_alone(method, is_idempotent) {
+            actor_tracker.record_unstreamed_overflow(&receiver, method);
+        } else {
+            actor_tracker.record_rejection(&receiver, None, method, Limit::Actor);
+        }
+    }
+
     /// Sends the casts of a queue, until the queue is empty or needs no task.
-    async fn run_line(self, id: LineId, failed: Option<FailedTry>) {
-        let casts = &self.shared.casts;
+    async fn run_line(&self, failed: Option<FailedTry>) {
         if let Some(failed) = failed {
             // If the node has stopped, the loop counts the cast.
-            casts.stopped.run_until_cancelled(self.finish_first_cast(id, failed)).await;
+            self.casts.stopped.run_until_cancelled(self.finish_first_cast(failed)).await;
         }
 
         let mut pace = Pace { batch_len: BATCH_LEN_MAX, run_len: RUN_LEN_MAX, backoff: None };
-        while !self.send_run_here(id)
-            && let Some(first) = casts.first_or_end(id)
+        while !self.send_run_here()
+            && let Some(first) = self.casts.first_or_end(self.id)
         {
-            if casts.stopped.run_until_cancelled(self.send_next(id, &first, &mut pace)).await.is_none() {
-                self.end_first_cast(id, Err(DropReason::SenderStopped));
+            if self.casts.stopped.run_until_cancelled(self.send_next(&first, &mut pace)).await.is_none() {
+                self.end_first_cast(Err(DropReason::SenderStopped));
             }
         }
     }
 
     /// Completes at least the first cast of a queue.
-    async fn send_next(&self, id: LineId, first: &Cast, pace: &mut Pace) {
+    async fn send_next(&self, first: &Cast, pace: &mut Pace) {
         if !first.cause.is_empty() {
             let sent = call_chain::caused_by(&first.cause, "cast", Box::pin(self.send_cast(first))).await;
-            return self.end_first_cast(id, sent);
+            return self.end_first_cast(sent);
         }
-        if self.send_run(id, first, pace).await {
+        if self.send_run(first, pace).await {
             return;
         }
 
-        if let Some(batch) = self.next_batch(id, pace.batch_len) {
-            let ended = self.send_batch(id, &batch.casts).await;
+        if let Some(batch) = self.next_batch(pace.batch_len) {
+            let ended = self.send_batch(&batch.casts).await;
             pace.batch_len = if ended < batch.casts.len() {
                 (pace.batch_len / 2).max(2)
             } else {
@@ -347,21 +387,24 @@ impl Router {
         }
 
         let sent = self.send_cast(first).await;
-        self.end_first_cast(id, sent);
+        self.end_first_cast(sent);
     }
 
-    fn end_first_cast(&self, id: LineId, sent: Result<(), DropReason>) {
+    fn end_first_cast(&self, sent: Result<(), DropReason>) {
         if let Err(reason) = sent {
-            reason.count(self.shared.lease_guard.actor_tracker(), &self.receiver_of(id));
+            reason.count(
+                self.router.shared.lease_guard.actor_tracker(),
+                &self.id.receiver(&self.router.shared.kinds),
+            );
         }
-        self.shared.casts.remove_first(id, 1);
+        self.casts.remove_first(self.id, 1);
     }
 
     async fn send_cast(&self, cast: &Cast) -> Result<(), DropReason> {
         let mut delay = RETRY_BACKOFF.first;
 
         loop {
-            let Err(failure) = self.run_call_now(self.call_of(cast)).await else { return Ok(()) };
+            let Err(failure) = self.router.run_call_now(self.call_of(cast)).await else { return Ok(()) };
             if !is_passing(&failure) {
                 tracing::debug!(partition = %cast.partition, error = %failure, "cast to a worker failed");
                 return Err(DropReason::of(&failure));
@@ -373,25 +416,7 @@ impl Router {
     }
 
     fn call_of<'a>(&self, cast: &'a Cast) -> Call<'a> {
-        self.new_call(Target::Cast(cast), cast.message, cast.body.clone(), cast.options(), None)
-    }
-
-    #[inline]
-    pub(super) fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
-        LineId { partition, kind: self.shared.kinds.users.index_for(message) }
-    }
-
-    /// Returns the name that the receiver of a cast has in call chains.
-    pub fn label_of_receiver(&self, cast: &Cast) -> Option<ActorLabel> {
-        let kinds = &self.shared.kinds.users;
-        Some(worker_label(&kinds.iter().nth(kinds.index_for(cast.message)?)?.name, cast.partition))
-    }
-
-    pub(super) fn receiver_of(&self, LineId { partition, kind }: LineId) -> ActorName {
-        match kind.and_then(|at| self.shared.kinds.users.iter().nth(at)) {
-            Some(kind) => ActorName::worker(&kind.name, partition),
-            None => ActorName::new(Role::Worker, "unknown", partition.to_string()),
-        }
+        self.router.new_call(Target::Cast(cast), cast.message, cast.body.clone(), cast.options(), None)
     }
 }
 

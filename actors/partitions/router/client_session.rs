@@ -40,6 +40,7 @@ use tumen_core::{MonotonicTime, SortedMap};
 
 use super::call::{Call, EndedAttempt};
 use super::casts::LineId;
+use super::known_kinds::KnownKinds;
 use super::receiving::is_rejected_unseen;
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{CallOptions, Router, Target};
@@ -69,6 +70,13 @@ pub(super) enum SessionUse {
 }
 
 impl SessionUse {
+    fn of(kinds: &KnownKinds, call: &Call<'_>, partition: PartitionId) -> Self {
+        match call.target {
+            Target::Cast(cast) => Self::Casts(LineId::of(kinds, partition, cast.message)),
+            Target::Partition(_) | Target::Key(_) | Target::SentKey(_) => Self::Calls(partition),
+        }
+    }
+
     const fn partition(self) -> PartitionId {
         match self {
             Self::Calls(partition) => partition,
@@ -105,31 +113,13 @@ enum CallOutcome {
 impl Router {
     /// Returns a request number if the call needs one and need not wait for it.
     pub(super) fn try_acquire_slot(&self, call: &Call<'_>) -> Option<NumberedSlot<'_>> {
-        let partition = self.partition_of_target(&call.target)?;
+        let partition = self.shared.routes.partition_of(&call.target)?;
         if call.options.idempotency_key.is_some() || self.is_nested(call) {
             return None;
         }
-        self.try_acquire_slot_for(self.session_use(call, partition))
-    }
-
-    fn session_use(&self, call: &Call<'_>, partition: PartitionId) -> SessionUse {
-        match call.target {
-            Target::Cast(cast) => SessionUse::Casts(self.line_of(partition, cast.message)),
-            Target::Partition(_) | Target::Key(_) | Target::SentKey(_) => SessionUse::Calls(partition),
-        }
-    }
-
-    /// Returns a request number if the session is open and has capacity.
-    pub(super) fn try_acquire_slot_for(&self, used_for: SessionUse) -> Option<NumberedSlot<'_>> {
-        let now = self.now();
-        let session = self.shared.client_sessions.get_or_create(used_for, now)?;
-        let mut inner = session.inner.lock();
-        let ticket = RequestTicket(inner.next_ticket);
-        // A removed session is closed, so it returns no number.
-        let numbered = inner.client.try_send(now, ticket)?;
-        inner.add_caller(now);
-        drop(inner);
-        Some((RequestSlot::new(self, session, ticket), numbered))
+        self.shared
+            .client_sessions
+            .try_acquire_slot(self, SessionUse::of(&self.shared.kinds, call, partition))
     }
 
     /// Sends a message that may change a replicated worker's state, or continues such a call after its first attempt.
@@ -140,9 +130,9 @@ impl Router {
         first_try: Option<NumberedAttempt<'a>>,
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
-            let mut lost_runs = 0;
-            let reply = self.send_exactly_once(call, deadline, first_try, &mut lost_runs).await;
-            if lost_runs == 0 || call.number.is_none() {
+            let mut attempts = Attempts { router: self, lost_runs: 0 };
+            let reply = attempts.send(call, deadline, first_try).await;
+            if attempts.lost_runs == 0 || call.number.is_none() {
                 return reply;
             }
 
@@ -154,21 +144,29 @@ impl Router {
             })
         })
     }
+}
 
-    /// Sends the call. `lost_runs` counts the attempts whose handler may have run without its reply being stored.
-    async fn send_exactly_once<'a>(
-        &'a self,
+/// The attempts of one call that must take effect once.
+struct Attempts<'a> {
+    router: &'a Router,
+    /// Number of attempts whose handler may have run without its reply being stored.
+    lost_runs: u32,
+}
+
+impl<'a> Attempts<'a> {
+    /// Sends the call.
+    async fn send(
+        &mut self,
         call: &'a Call<'a>,
         deadline: Deadline,
         mut first_try: Option<NumberedAttempt<'a>>,
-        lost_runs: &mut u32,
     ) -> Reply {
         if first_try.is_none()
-            && let Some((key, details)) = self.derive_key(call)
+            && let Some((key, details)) = self.router.derive_key(call)
         {
             let keyed = Keyed { key, fingerprint: details.fingerprint };
             let call = Call { body: call.body.clone(), key_details: Some(&details), ..*call };
-            let reply = self.send_keyed(&call, keyed, deadline, lost_runs).await;
+            let reply = self.send_keyed(&call, keyed, deadline).await;
             if KeyConflict::of(&reply).is_some() {
                 return Err(CallError::WorkerFailed(OTHER_CONTENT.into()));
             }
@@ -183,7 +181,7 @@ impl Router {
                 Some(details) => Keyed { key: key.digest(), fingerprint: details.fingerprint },
                 None => Keyed::with_digest(key.digest(), call.message, &call.body),
             };
-            return self.send_keyed(call, keyed, deadline, lost_runs).await;
+            return self.send_keyed(call, keyed, deadline).await;
         }
 
         loop {
@@ -191,26 +189,22 @@ impl Router {
                 Some(NumberedAttempt { numbered, ended }) => (numbered, Some(ended)),
                 None => {
                     let partition = self.partition_of(call, deadline).await?;
-                    (self.acquire_slot(self.session_use(call, partition), deadline).await?, None)
+                    let used_for = SessionUse::of(&self.router.shared.kinds, call, partition);
+                    let sessions = &self.router.shared.client_sessions;
+                    (sessions.acquire_slot(self.router, used_for, deadline).await?, None)
                 }
             };
             let tracked = TrackedIdentity::Numbered(slot, numbered);
             let remaining = Deadline::at(deadline.instant());
-            match self.send_until_known(call, tracked, remaining, ended, lost_runs).await {
+            match self.send_until_known(call, tracked, remaining, ended).await {
                 CallOutcome::Reply(reply) => return reply,
                 CallOutcome::RetryInNewSession => {}
             }
         }
     }
 
-    async fn send_keyed(
-        &self,
-        call: &Call<'_>,
-        keyed: Keyed,
-        deadline: Deadline,
-        lost_runs: &mut u32,
-    ) -> Reply {
-        match self.send_until_known(call, TrackedIdentity::Keyed(keyed), deadline, None, lost_runs).await {
+    async fn send_keyed(&mut self, call: &Call<'_>, keyed: Keyed, deadline: Deadline) -> Reply {
+        match self.send_until_known(call, TrackedIdentity::Keyed(keyed), deadline, None).await {
             CallOutcome::Reply(reply) => reply,
             CallOutcome::RetryInNewSession => Err(CallError::NotReady),
         }
@@ -226,7 +220,7 @@ impl Router {
         let mut backoff = RetryBackoff::new(deadline.instant());
         loop {
             let (version, found) = {
-                let table = self.shared.routing_table.load();
+                let table = self.router.shared.routes.table();
                 (table.version(), table.partition_of(GroupId::Users, key))
             };
             match found {
@@ -234,44 +228,22 @@ impl Router {
                 Err(RouteError::NoPlan) => {}
                 Err(error) => return Err(CallError::NoPartition(error.to_string())),
             }
-            if Box::pin(backoff.wait(self.versions(), None, version, &CallError::NotReady)).await.is_none() {
+            if Box::pin(backoff.wait(self.router.versions(), None, version, &CallError::NotReady))
+                .await
+                .is_none()
+            {
                 return Err(CallError::NotReady);
             }
         }
     }
 
-    /// Waits for a request number in the session.
-    async fn acquire_slot(
-        &self,
-        used_for: SessionUse,
-        deadline: Deadline,
-    ) -> Result<NumberedSlot<'_>, CallError> {
-        let (mut slot, numbered) = loop {
-            let now = self.now();
-            let session =
-                self.shared.client_sessions.get_or_create(used_for, now).ok_or(CallError::Overloaded)?;
-            if let Some(begun_request) = session.begin_request(self, now) {
-                break begun_request;
-            }
-        };
-        match numbered {
-            Some(numbered) => Ok((slot, numbered)),
-            None => match Box::pin(slot.wait_for_number(deadline.instant())).await {
-                Ok(numbered) => Ok((slot, numbered)),
-                Err(CallError::Timeout { maybe_applied: false }) => Err(CallError::NotReady),
-                Err(failure) => Err(failure),
-            },
-        }
-    }
-
     /// Sends the call until its result is known or the deadline has passed.
     async fn send_until_known(
-        &self,
+        &mut self,
         call: &Call<'_>,
         mut tracked: TrackedIdentity<'_>,
         deadline: Deadline,
         mut first_try: Option<EndedAttempt>,
-        lost_runs: &mut u32,
     ) -> CallOutcome {
         let mut remaining = deadline;
         let mut retry_policy =
@@ -280,7 +252,7 @@ impl Router {
         loop {
             let (version, attempt_outcome) = match first_try.take() {
                 Some(ended) => ended,
-                None => match self.send_attempt(call, Some(tracked.identity()), remaining) {
+                None => match self.router.send_attempt(call, Some(tracked.identity()), remaining) {
                     (version, Ok(pending)) => (version, pending.wait(remaining).await),
                     (version, Err(failure)) => (version, AttemptOutcome::Reply(Err(failure))),
                 },
@@ -302,7 +274,7 @@ impl Router {
                 )) => return tracked.handle_reply(Err(failure)),
                 AttemptOutcome::Final(failure) => {
                     // This is the reply to one of the attempts that were counted as lost.
-                    *lost_runs = lost_runs.saturating_sub(1);
+                    self.lost_runs = self.lost_runs.saturating_sub(1);
                     return tracked.handle_reply(Err(failure));
                 }
                 AttemptOutcome::SessionExpired => {
@@ -318,7 +290,7 @@ impl Router {
                 AttemptOutcome::Reply(Err(failure)) => failure,
             };
 
-            *lost_runs += u32::from(failure.maybe_changed());
+            self.lost_runs += u32::from(failure.maybe_changed());
             tracked.handle_attempt_ended(&failure);
             // A cast outlasts a period without a quorum, and must keep its number in order to be applied only once.
             let is_patient =
@@ -326,14 +298,14 @@ impl Router {
             if is_patient && retry_policy.maybe_applied && !failure.maybe_changed() {
                 retry_policy.set_deadline(Instant::now() + call.options.within);
             }
-            let failure = match retry_policy.check(&self.shared.lease_guard, version, failure) {
+            let failure = match retry_policy.check(&self.router.shared.lease_guard, version, failure) {
                 Ok(failure) => failure,
                 Err(_) if is_patient && retry_policy.maybe_applied => CallError::NotReady,
                 Err(error) => return tracked.cancel(error, retry_policy.maybe_applied),
             };
 
-            let partition = self.partition_of_target(&call.target);
-            match Box::pin(retry_policy.wait(self.versions(), partition, version, failure)).await {
+            let partition = self.router.shared.routes.partition_of(&call.target);
+            match Box::pin(retry_policy.wait(self.router.versions(), partition, version, failure)).await {
                 Ok(more) => remaining = more,
                 Err(error) => return tracked.cancel(error, retry_policy.maybe_applied),
             }
@@ -342,49 +314,21 @@ impl Router {
             }
         }
     }
+}
 
-    /// Sends the messages that a session's state machine has returned.
-    fn send_messages(&self, session: &Arc<ClientSession>, messages: Vec<OutgoingMessage>) {
-        for message in messages {
-            match message {
-                OutgoingMessage::Send(request) => self.send_session_request(session.partition(), &request),
-                OutgoingMessage::Open { nonce } => {
-                    // Without a runtime no caller is left that could wait for the session.
-                    let Ok(runtime) = Handle::try_current() else { continue };
-                    task::spawn_on(&runtime, open_session(self.clone(), Arc::clone(session), nonce));
-                }
-            }
-        }
-    }
-
-    /// Sends a message about a session to a partition's primary. It may be lost.
-    fn send_session_request(&self, partition: PartitionId, request: &SessionControl) {
-        let options = CallOptions { within: OPEN_WITHIN, ..CallOptions::default() };
-        let call = Call {
-            target: Target::Partition(partition),
-            message: SessionControl::message(),
-            body: encode_request(request),
-            options,
-            position: None,
-            key_details: None,
-            number: None,
-        };
-        drop(self.send_attempt(&call, None, Deadline::after(options.within)));
-    }
-
-    /// Runs once a second. Sends the sessions' acknowledgements and close requests to the primaries.
-    pub(super) fn tick(&self) {
-        for (partition, request) in self.shared.client_sessions.handle_tick(self.now()) {
-            self.send_session_request(partition, &request);
-        }
-    }
-
-    /// Closes the sessions without callers, so that the primaries can forget them.
-    pub fn end_sessions(&self) {
-        for (partition, request) in self.shared.client_sessions.end_unused() {
-            self.send_session_request(partition, &request);
-        }
-    }
+/// Sends a message about a session to a partition's primary. It may be lost.
+fn send_session_request(router: &Router, partition: PartitionId, request: &SessionControl) {
+    let options = CallOptions { within: OPEN_WITHIN, ..CallOptions::default() };
+    let call = Call {
+        target: Target::Partition(partition),
+        message: SessionControl::message(),
+        body: encode_request(request),
+        options,
+        position: None,
+        key_details: None,
+        number: None,
+    };
+    drop(router.send_attempt(&call, None, Deadline::after(options.within)));
 }
 
 /// Opens a session. It retries as long as a caller waits for it.
@@ -402,7 +346,9 @@ async fn open_session(router: Router, session: Arc<ClientSession>, first: u128) 
         for message in session.handle_open_result(router.now(), current, opened) {
             match message {
                 OutgoingMessage::Open { nonce: next } => nonce = Some(next),
-                OutgoingMessage::Send(request) => router.send_session_request(session.partition(), &request),
+                OutgoingMessage::Send(request) => {
+                    send_session_request(&router, session.partition(), &request);
+                }
             }
         }
     }
@@ -519,6 +465,61 @@ pub(super) struct RequestSlot<'a> {
 }
 
 impl ClientSessions {
+    /// Returns a request number if the session is open and has capacity.
+    pub(super) fn try_acquire_slot<'a>(
+        &self,
+        router: &'a Router,
+        used_for: SessionUse,
+    ) -> Option<NumberedSlot<'a>> {
+        let now = router.now();
+        let session = self.get_or_create(used_for, now)?;
+        let mut inner = session.inner.lock();
+        let ticket = RequestTicket(inner.next_ticket);
+        // A removed session is closed, so it returns no number.
+        let numbered = inner.client.try_send(now, ticket)?;
+        inner.add_caller(now);
+        drop(inner);
+        Some((RequestSlot::new(router, session, ticket), numbered))
+    }
+
+    /// Waits for a request number in the session.
+    async fn acquire_slot<'a>(
+        &self,
+        router: &'a Router,
+        used_for: SessionUse,
+        deadline: Deadline,
+    ) -> Result<NumberedSlot<'a>, CallError> {
+        let (mut slot, numbered) = loop {
+            let now = router.now();
+            let session = self.get_or_create(used_for, now).ok_or(CallError::Overloaded)?;
+            if let Some(begun_request) = session.begin_request(router, now) {
+                break begun_request;
+            }
+        };
+        match numbered {
+            Some(numbered) => Ok((slot, numbered)),
+            None => match Box::pin(slot.wait_for_number(deadline.instant())).await {
+                Ok(numbered) => Ok((slot, numbered)),
+                Err(CallError::Timeout { maybe_applied: false }) => Err(CallError::NotReady),
+                Err(failure) => Err(failure),
+            },
+        }
+    }
+
+    /// Runs once a second. Sends the sessions' acknowledgements and close requests to the primaries.
+    pub(super) fn tick(&self, router: &Router) {
+        for (partition, request) in self.handle_tick(router.now()) {
+            send_session_request(router, partition, &request);
+        }
+    }
+
+    /// Closes the sessions without callers, and tells their primaries.
+    pub(super) fn close_unused(&self, router: &Router) {
+        for (partition, request) in self.end_unused() {
+            send_session_request(router, partition, &request);
+        }
+    }
+
     /// Returns the session for these requests and creates it if there is none. `None`: the node has too many sessions.
     fn get_or_create(&self, used_for: SessionUse, now: MonotonicTime) -> Option<Arc<ClientSession>> {
         let found = self.by_use.read().get(&used_for).cloned();
@@ -651,8 +652,22 @@ impl ClientSession {
         slot.number = Some(number);
         let messages = inner.apply_actions(actions);
         drop(inner);
-        router.send_messages(self, messages);
+        self.send_messages(router, messages);
         Some((slot, None))
+    }
+
+    /// Sends the messages that the session's state machine has returned.
+    fn send_messages(self: &Arc<Self>, router: &Router, messages: Vec<OutgoingMessage>) {
+        for message in messages {
+            match message {
+                OutgoingMessage::Send(request) => send_session_request(router, self.partition(), &request),
+                OutgoingMessage::Open { nonce } => {
+                    // Without a runtime no caller is left that could wait for the session.
+                    let Ok(runtime) = Handle::try_current() else { continue };
+                    task::spawn_on(&runtime, open_session(router.clone(), Arc::clone(self), nonce));
+                }
+            }
+        }
     }
 
     /// Handles the result of opening the session: its id, or the reason why it failed.
@@ -820,7 +835,7 @@ impl<'a> RequestSlot<'a> {
         let messages = inner.apply_actions(actions);
         let failure = inner.take_failure(self.ticket);
         drop(inner);
-        self.router.send_messages(&self.session, messages);
+        self.session.send_messages(self.router, messages);
         failure
     }
 }

@@ -5,7 +5,9 @@ use tumen_core::ids::{MessageId, NodeName};
 use tumen_core::supervision::Role;
 
 use super::Router;
-use super::call::{Call, Target};
+use super::call::Call;
+use super::casts::LineId;
+use super::routes::Target;
 use crate::calls::outcomes::CountedCall;
 use crate::transport::Deadline;
 
@@ -25,12 +27,11 @@ impl Router {
             return outcomes.begin(node, Role::Entity, kind.unwrap_or_default(), deadline);
         }
 
-        let kinds = &self.shared.kinds.users;
-        if let Some(kind) = kinds.index_for(message).and_then(|at| kinds.iter().nth(at)) {
+        if let Some(kind) = self.shared.kinds.kind_of(message) {
             return outcomes.begin(node, Role::Worker, kind.name.as_str().as_bytes(), deadline);
         }
 
-        let learned = self.shared.unregistered.learned();
+        let learned = self.shared.kinds.learned();
         let kind = learned.get(&message).map_or("unknown", |it| it.kind.as_str());
         outcomes.begin(node, Role::Worker, kind.as_bytes(), deadline)
     }
@@ -43,15 +44,15 @@ impl Router {
             return;
         }
         self.shared.lease_guard.actor_tracker().usage().count_key(key, || {
-            let partition = self.partition_of_target(&Target::Key(key))?;
-            Some(self.receiver_of(self.line_of(partition, message)))
+            let partition = self.shared.routes.partition_of(&Target::Key(key))?;
+            Some(LineId::of(&self.shared.kinds, partition, message).receiver(&self.shared.kinds))
         });
     }
 
     /// As [`Self::count`], for a call that has not looked up its primary.
     pub(super) fn count_unsent(&self, call: &Call<'_>, deadline: Deadline) -> CountedCall<'_> {
         let table = self.routing_table();
-        let route = self.partition_of_target(&call.target).and_then(|it| table.primary_of(it).ok());
+        let route = self.shared.routes.partition_of(&call.target).and_then(|it| table.primary_of(it).ok());
         self.count(route.map(|it| &it.primary.node), call.message, &call.body, deadline)
     }
 }

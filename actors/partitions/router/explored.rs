@@ -4,7 +4,8 @@ use bytes::Bytes;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::{CallError, MessageId};
 
-use super::call::{Call, Target};
+use super::call::Call;
+use super::routes::Target;
 use super::{CallOptions, Router};
 use crate::supervision::Loss;
 

@@ -62,7 +62,7 @@ impl Router {
             }
         };
         let lifetime =
-            nested::key_lifetime().filter(|_| self.shared.routing_table.load().deriving_cluster().is_some());
+            nested::key_lifetime().filter(|_| self.shared.routes.table().deriving_cluster().is_some());
         let details = KeyDetails { note: KeyNote::new(&kind, key_of(target), digest), fingerprint, lifetime };
         drop(kind);
 
@@ -80,7 +80,6 @@ impl Router {
 
     /// Returns the kind that owns the key of a call, unless this node doesn't know the message.
     fn owning_kind<'a>(&'a self, id: MessageId, body: &'a [u8]) -> Option<Cow<'a, str>> {
-        let kinds = &self.shared.kinds.users;
         Some(match id {
             SEND => {
                 let posted = codec::decode_borrowed::<Posted<'_>>(body).ok();
@@ -91,7 +90,7 @@ impl Router {
                     .into()
             }
             CALL => Envelope::decode(body).map(|envelope| envelope.kind).unwrap_or_default().into(),
-            _ => kinds.iter().nth(kinds.index_for(id)?)?.name.as_str().into(),
+            _ => self.shared.kinds.kind_of(id)?.name.as_str().into(),
         })
     }
 
@@ -102,12 +101,12 @@ impl Router {
             && call.options.idempotency_key.is_none()
             && call.is_from_application()
             && !matches!(call.target, Target::Cast(_))
-            && self.shared.routing_table.load().deriving_cluster().is_some()
+            && self.shared.routes.table().deriving_cluster().is_some()
     }
 
     /// Returns the key of a nested call, and what is sent with it.
     pub(super) fn derive_key(&self, call: &Call<'_>) -> Option<(KeyDigest, KeyDetails)> {
-        let cluster = self.shared.routing_table.load().deriving_cluster().filter(|_| self.is_nested(call))?;
+        let cluster = self.shared.routes.table().deriving_cluster().filter(|_| self.is_nested(call))?;
         // Not every node knows the kind of a worker, but the method implies it.
         let is_for_entity = matches!(call.message, CALL | SEND);
         let kind = self.owning_kind(call.message, &call.body).filter(|_| is_for_entity).unwrap_or_default();
@@ -122,7 +121,7 @@ impl Router {
             Target::Partition(partition) => partition.index.into(),
             _ => owner_of(&kind, key),
         };
-        let partition = self.partition_of_target(&call.target)?;
+        let partition = self.shared.routes.partition_of(&call.target)?;
         let (derived, lifetime) =
             nested::next_key(cluster, partition, u128::from(owner) << 64 | u128::from(method.0))?;
 

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
-use super::call::{FailedAttempt, Target};
+use super::call::FailedAttempt;
+use super::routes::Target;
 use super::{CallOptions, FailedLocalCall, LocalCall, LocalRequest, Router};
 use crate::caller::changes;
 use crate::calls::worker::DuplicateHandling;
@@ -54,7 +55,7 @@ impl Router {
         target: Target<'_>,
         kind: &str,
     ) -> Option<PartitionId> {
-        let table_changes = self.shared.table_changes.load(Ordering::Acquire);
+        let table_changes = self.shared.routes.changes();
         let index = match route.index_at(table_changes) {
             Some(index) => index,
             None => {
@@ -69,18 +70,18 @@ impl Router {
     /// Returns the partition of a plain worker on another node, if [`Self::local_partition`] has left it in `route`.
     #[inline]
     pub fn remote_partition(&self, route: &WorkerRoute) -> Option<PartitionId> {
-        let index = route.index_at(self.shared.table_changes.load(Ordering::Acquire))?;
+        let index = route.index_at(self.shared.routes.changes())?;
         (REMOTE..NOT_PLAIN).contains(&index).then(|| PartitionId::user(index - REMOTE))
     }
 
     /// Returns the lower half of a route. `None`: the result may change before the routing table does.
     fn find_local_partition(&self, target: Target<'_>, kind: &str) -> Option<u32> {
-        let kinds = &self.shared.kinds.users;
+        let kinds = self.shared.kinds.users();
         if !kinds.iter().any(|it| !it.is_replicated() && it.name.as_str() == kind) {
             return Some(NOT_PLAIN);
         }
 
-        let table = self.shared.routing_table.load();
+        let table = self.shared.routes.table();
         let found = match target {
             // The routing table would place an empty key, which the general way rejects.
             Target::Key(key) | Target::SentKey(key) if !key.is_empty() => table.locate(key).ok()?,
@@ -93,7 +94,7 @@ impl Router {
             return Some(REMOTE + found.partition.index);
         }
         // Once the slot of the table's fence is open, the partition never has an older one again.
-        self.open_slot(table.fence_of(found.partition).ok()?)?;
+        self.shared.receiver.open_slot(table.fence_of(found.partition).ok()?)?;
         Some(found.partition.index)
     }
 
@@ -113,7 +114,7 @@ impl Router {
         };
 
         // A call may be polled long after its lookup, and another table may have other partitions.
-        let table_changes = shared.table_changes.load(Ordering::Acquire);
+        let table_changes = shared.routes.changes();
         let partition = PartitionId::user(route.index_at(table_changes).filter(|index| *index < REMOTE)?);
         let slot = shared.worker_table.slot(partition).filter(|slot| slot.is_open())?;
         let worker = slot.workers().get(kind)?;
@@ -161,7 +162,7 @@ impl Router {
 
         // The retry waits for a table that is newer than `version`. If one has arrived since the attempt, it must not wait for another.
         let version = self.routing_table().version();
-        let is_same_table = self.shared.table_changes.load(Ordering::Acquire) == table_changes;
+        let is_same_table = self.shared.routes.changes() == table_changes;
         let version = if is_same_table { version } else { Version(version.0.saturating_sub(1)) };
         let is_change = changes::has_any().is_some();
         self.resume_call(&call, counted, FailedAttempt { error, version, deadline, is_change }).await

@@ -1,20 +1,20 @@
-//! The router's part in backups and restores.
+//! The receiver's part in backups and restores.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tumen_core::backup::{self, KeyOrder};
 use tumen_core::cluster::backup::restore;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::{Epoch, GroupId, Kind};
+use tumen_core::{Epoch, GroupId};
 
-use super::Router;
 use crate::calls::delivery::Delivery;
-use crate::calls::{StateMachine, WorkerFactory};
 use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::EpochReleaser;
+use crate::restore_pause::RestorePause;
 
 /// Handles [`restore::UNREGISTERED`].
 pub(super) fn list_unregistered(slot: &WorkerSlot) -> Reply {
@@ -24,22 +24,27 @@ pub(super) fn list_unregistered(slot: &WorkerSlot) -> Reply {
     Ok(codec::encode(&slot.log().map(|log| log.cluster_kinds().unregistered()).unwrap_or_default()))
 }
 
-impl Router {
-    /// Creates an empty state of a replicated kind, which belongs to no partition.
-    pub fn detached_state(&self, kind: &Kind) -> Option<Box<dyn StateMachine>> {
-        match &self.shared.kinds.users.iter().find(|hosted| hosted.name == *kind)?.factory {
-            WorkerFactory::Replicated(create) => Some(create()),
-            WorkerFactory::Unreplicated(_) => None,
-        }
+/// Handles the requests that backups and restores send to a partition.
+pub(super) struct BackupRequests {
+    /// Set when the node starts.
+    epoch_releaser: OnceLock<EpochReleaser>,
+    /// One for each partition that copies its state for a backup. More would only take threads from the application.
+    copy_turns: Arc<Semaphore>,
+    restore_pause: RestorePause,
+}
+
+impl BackupRequests {
+    pub(super) fn new(restore_pause: RestorePause) -> Self {
+        Self { epoch_releaser: OnceLock::new(), copy_turns: Arc::new(Semaphore::new(1)), restore_pause }
     }
 
     /// Sets the function that releases an epoch. Called once the node has started.
-    pub(crate) fn set_epoch_releaser(&self, releaser: EpochReleaser) {
-        self.shared.epoch_releaser.get_or_init(|| releaser);
+    pub(super) fn set_epoch_releaser(&self, releaser: EpochReleaser) {
+        self.epoch_releaser.get_or_init(|| releaser);
     }
 
     /// Handles the requests of [`backup`].
-    pub(super) fn serve_for_backup(&self, slot: &WorkerSlot, delivery: Delivery) {
+    pub(super) fn serve(&self, slot: &WorkerSlot, delivery: Delivery) {
         let malformed =
             || CallError::Rejected("the request of a backup is malformed; nothing changed".into());
         let body = delivery.body.clone();
@@ -55,12 +60,12 @@ impl Router {
             };
             let partition = slot.fence().partition;
             // Only user partitions take turns. A directory is small, and the name tables wait for it.
-            let turns = (partition.group == GroupId::Users).then(|| Arc::clone(&self.shared.copy_turns));
+            let turns = (partition.group == GroupId::Users).then(|| Arc::clone(&self.copy_turns));
             return slot.consistent_snapshots.handle(log, partition, turns, id, step, delivery);
         }
 
         match codec::decode(&body, body.len()) {
-            Ok(KeyOrder::Clear(id)) if !self.shared.lease_guard.restore_pause().is_writing(id) => {
+            Ok(KeyOrder::Clear(id)) if !self.restore_pause.is_writing(id) => {
                 delivery.reply(Err(CallError::NotReady));
             }
             Ok(order) => log.change_keys(&order, delivery),
@@ -75,7 +80,7 @@ impl Router {
         if epoch > previous {
             return Ok(Bytes::new());
         }
-        if let Some(release) = self.shared.epoch_releaser.get() {
+        if let Some(release) = self.epoch_releaser.get() {
             release(partition, epoch);
         }
         Err(CallError::NotReady)
@@ -85,7 +90,7 @@ impl Router {
     pub(super) fn confirm_restore(&self, slot: &WorkerSlot, body: &[u8]) -> Reply {
         let restore::Confirm { version, epoch, sequence } =
             codec::decode_body(body).map_err(|err| CallError::Rejected(err.to_string().into()))?;
-        let pause = self.shared.lease_guard.restore_pause();
+        let pause = &self.restore_pause;
         if !pause.has_version(version) || !slot.has_started() {
             return Err(CallError::NotReady);
         }

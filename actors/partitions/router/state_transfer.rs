@@ -17,18 +17,19 @@ use futures_util::StreamExt;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 use tumen_core::backoff::Backoff;
-use tumen_core::ids::{Kind, NodeName, PartitionId, Version};
+use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
-use super::receiving::deliver;
-use super::{Router, call_error_of};
+use super::call_error_of;
+use super::receiving::{Receiver, deliver};
+use super::routes::Routes;
 use crate::calls::delivery::{AttemptOutcome, Delivery};
-use crate::calls::merging;
+use crate::calls::merging::{self, MergeCounters};
 use crate::codec::{self, STATE_LEN_MAX};
 use crate::replication::transfer::compress::{self, CompressionCounters};
 use crate::task;
-use crate::transport::{BulkStream, CHUNK_LEN_MAX, ServeBulk, Service};
+use crate::transport::{BulkStream, CHUNK_LEN_MAX, ServeBulk, Service, Transport};
 
 /// Number of states that one node sends at a time.
 const SENDS_MAX: usize = 4;
@@ -50,7 +51,7 @@ type TransferHeader = (Fence, Kind, u64, Option<u64>);
 /// The response to a transfer: the number of changes that the merge has made.
 type MergeResult = Result<u64, CallError>;
 
-/// Results of [`Router::transfer_states`].
+/// Results of [`Router::transfer_states`](super::Router::transfer_states).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateTransferReport {
     /// Number of merged states. All that they held is in the cluster now.
@@ -61,20 +62,21 @@ pub struct StateTransferReport {
     pub dropped: usize,
 }
 
-/// The router's part of the transfers.
-pub(super) struct StateTransfers {
-    /// Permits for incoming states.
-    receive_permits: Arc<Semaphore>,
+/// Sends this node's states.
+pub(super) struct StateSender {
+    me: NodeBoot,
+    routes: Arc<Routes>,
+    receiver: Arc<Receiver>,
+    transport: Transport,
+    merge_counters: MergeCounters,
     compression: CompressionCounters,
 }
 
-impl Default for StateTransfers {
-    fn default() -> Self {
-        Self {
-            receive_permits: Arc::new(Semaphore::new(RECEIVES_MAX)),
-            compression: CompressionCounters::default(),
-        }
-    }
+/// Receives the states of other nodes.
+pub(super) struct StateReceiver {
+    receiver: Arc<Receiver>,
+    /// Permits for incoming states.
+    permits: Arc<Semaphore>,
 }
 
 /// One state to send.
@@ -92,16 +94,22 @@ struct Packed {
     uncompressed_len: Option<u64>,
 }
 
-impl Router {
-    /// Sends these states to the primaries of their partitions in the present cluster and waits until they are merged.
-    /// [`Replication::export_states`](crate::replication::Replication::export_states) wrote them in a cluster that
-    /// this node left. A state counts as merged once its changes are as durable as the replication mode promises.
-    ///
-    /// Each state is retried until it is merged, so this may never return; drop the future when the node stops. A state
-    /// that a primary rejects permanently is dropped, with an error in the log. That happens if its kind doesn't merge
-    /// there, if it is unreadable, if `merge` panics, or if the partition doesn't exist. Both clusters must have the
-    /// same number of partitions and the same partitioner.
-    pub async fn transfer_states(&self, states: Vec<(PartitionId, Kind, Bytes)>) -> StateTransferReport {
+impl StateSender {
+    pub(super) fn new(
+        me: NodeBoot,
+        routes: Arc<Routes>,
+        receiver: Arc<Receiver>,
+        transport: Transport,
+        merge_counters: MergeCounters,
+    ) -> Self {
+        Self { me, routes, receiver, transport, merge_counters, compression: CompressionCounters::default() }
+    }
+
+    /// Sends states until each is merged or permanently rejected.
+    pub(super) async fn transfer_states(
+        &self,
+        states: Vec<(PartitionId, Kind, Bytes)>,
+    ) -> StateTransferReport {
         let merged = AtomicUsize::new(0);
         let changes = AtomicU64::new(0);
         let dropped = AtomicUsize::new(0);
@@ -113,7 +121,7 @@ impl Router {
                 let dropped = &dropped;
                 async move {
                     let result = self.transfer_state(partition, kind.clone(), state).await;
-                    self.shared.worker_table.merge_counters().record_transfer(result.is_ok());
+                    self.merge_counters.record_transfer(result.is_ok());
                     match result {
                         Ok(count) => {
                             tracing::debug!(
@@ -167,7 +175,7 @@ impl Router {
             // A newer snapshot may name a primary that accepts the state. The fixed pause limits the tries if many
             // snapshots follow each other.
             tokio::time::sleep(RESEND_WAITS.first).await;
-            let mut versions = self.versions();
+            let mut versions = self.routes.versions();
             drop(timeout(wait, versions.wait_for(|known| *known > version)).await);
             wait = RESEND_WAITS.next(wait);
         }
@@ -181,11 +189,11 @@ impl Router {
         outgoing: &mut OutgoingState,
     ) -> (Version, MergeResult) {
         let (version, found) = {
-            let table = self.shared.routing_table.load();
+            let table = self.routes.table();
             let is_missing = table.partitions(partition.group).is_some_and(|count| partition.index >= count);
             let found = table.fence_of(partition).and_then(|fence| {
                 let primary = table.primary_of(partition)?.primary;
-                Ok((fence, (*primary != self.shared.me).then(|| primary.node.clone())))
+                Ok((fence, (*primary != self.me).then(|| primary.node.clone())))
             });
             (
                 table.version(),
@@ -198,7 +206,9 @@ impl Router {
         };
 
         let result = match found {
-            Ok((fence, None)) => self.merge_local(fence, &outgoing.kind, outgoing.state.clone()).await,
+            Ok((fence, None)) => {
+                merge_local(&self.receiver, fence, &outgoing.kind, outgoing.state.clone()).await
+            }
             Ok((fence, Some(node))) => self.send_state(&node, fence, outgoing).await,
             Err(err) => Err(err),
         };
@@ -211,12 +221,12 @@ impl Router {
             Some(packed) => packed.clone(),
             None => {
                 let (bytes, uncompressed_len) =
-                    compress::pack(outgoing.state.clone(), &self.shared.state_transfers.compression).await;
+                    compress::pack(outgoing.state.clone(), &self.compression).await;
                 outgoing.packed.insert(Packed { bytes, uncompressed_len }).clone()
             }
         };
         let header: TransferHeader = (fence, outgoing.kind.clone(), bytes.len() as u64, uncompressed_len);
-        let opening = self.shared.transport.open_bulk(node, Service::Partition, codec::encode(&header));
+        let opening = self.transport.open_bulk(node, Service::Partition, codec::encode(&header));
         let opened = timeout(CHUNK_WITHIN, opening).await.map_err(timed_out)?;
         let mut sink = opened.map_err(|err| call_error_of(&err))?;
         while !bytes.is_empty() {
@@ -230,79 +240,76 @@ impl Router {
             Err(CallError::WorkerFailed(format!("the other node sent a malformed answer: {err}").into()))
         })
     }
+}
 
-    /// Puts the state into the mailbox of a worker on this node and waits until it is merged.
-    async fn merge_local(&self, fence: Fence, kind: &Kind, state: Bytes) -> MergeResult {
-        let index = self.mergeable_index(fence, kind)?;
-        let slot = self.admit_slot(fence, self.now())?;
-        let (to, receiver) = oneshot::channel();
-        let deadline = Instant::now() + MAILBOX_WITHIN;
-        let delivery = Delivery::local(merging::message_id(), state, deadline, None, to);
-        deliver(&slot, index, vec![delivery]);
-        // The channel always receives a value, because a dropped delivery sends one.
-        let outcome = receiver.await.unwrap_or(AttemptOutcome::Reply(Err(CallError::NotReady)));
-        let reply = outcome.into_reply()?;
-        codec::decode_body(&reply).map_err(|err| CallError::WorkerFailed(err.to_string().into()))
+/// Puts the state into the mailbox of a worker on this node and waits until it is merged.
+async fn merge_local(receiver: &Receiver, fence: Fence, kind: &Kind, state: Bytes) -> MergeResult {
+    let index = receiver.mergeable_index(fence, kind)?;
+    let slot = receiver.admit(fence)?;
+    let (to, response) = oneshot::channel();
+    let deadline = Instant::now() + MAILBOX_WITHIN;
+    let delivery = Delivery::local(merging::message_id(), state, deadline, None, to);
+    deliver(&slot, index, vec![delivery]);
+    // The channel always receives a value, because a dropped delivery sends one.
+    let outcome = response.await.unwrap_or(AttemptOutcome::Reply(Err(CallError::NotReady)));
+    let reply = outcome.into_reply()?;
+    codec::decode_body(&reply).map_err(|err| CallError::WorkerFailed(err.to_string().into()))
+}
+
+/// Receives a state from another node.
+async fn receive_state(receiver: &Receiver, stream: &mut BulkStream) -> MergeResult {
+    let unreadable =
+        |err: String| CallError::Rejected(format!("the received state is invalid: {err}").into());
+    let (fence, kind, len, uncompressed_len): TransferHeader =
+        codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|err| unreadable(err.to_string()))?;
+    receiver.mergeable_index(fence, &kind)?;
+    if len > STATE_LEN_MAX as u64 {
+        return Err(unreadable(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted")));
     }
 
-    fn mergeable_index(&self, fence: Fence, kind: &Kind) -> Result<usize, CallError> {
-        let kinds = self.shared.kinds.of(fence.partition.group);
-        kinds.mergeable_index(kind).ok_or_else(|| {
-            CallError::Rejected(
-                format!("no worker of the kind {kind} merges states here; nothing changed").into(),
-            )
-        })
-    }
-
-    /// Receives a state from another node.
-    async fn receive_state(&self, stream: &mut BulkStream) -> MergeResult {
-        let unreadable =
-            |err: String| CallError::Rejected(format!("the received state is invalid: {err}").into());
-        let (fence, kind, len, uncompressed_len): TransferHeader =
-            codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|err| unreadable(err.to_string()))?;
-        self.mergeable_index(fence, &kind)?;
-        if len > STATE_LEN_MAX as u64 {
-            return Err(unreadable(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted")));
-        }
-
-        let mut bytes = BytesMut::new();
-        loop {
-            // Check again, because a partition that has moved away in the meantime can't accept the state.
-            self.admit_slot(fence, self.now())?;
-            let lost = CallError::Timeout { maybe_applied: false };
-            match timeout(CHUNK_WITHIN, stream.next()).await {
-                Ok(None) => break,
-                Ok(Some(Ok(chunk))) if bytes.len() + chunk.len() <= len as usize => {
-                    bytes.extend_from_slice(&chunk);
-                }
-                Ok(Some(Ok(_))) => return Err(unreadable("it is longer than announced".into())),
-                Ok(Some(Err(_))) | Err(_) => return Err(lost),
+    let mut bytes = BytesMut::new();
+    loop {
+        // Check again, because a partition that has moved away in the meantime can't accept the state.
+        receiver.admit(fence)?;
+        let lost = CallError::Timeout { maybe_applied: false };
+        match timeout(CHUNK_WITHIN, stream.next()).await {
+            Ok(None) => break,
+            Ok(Some(Ok(chunk))) if bytes.len() + chunk.len() <= len as usize => {
+                bytes.extend_from_slice(&chunk);
             }
+            Ok(Some(Ok(_))) => return Err(unreadable("it is longer than announced".into())),
+            Ok(Some(Err(_))) | Err(_) => return Err(lost),
         }
-        if bytes.len() as u64 != len {
-            return Err(unreadable(format!("only {} of {len} bytes arrived", bytes.len())));
-        }
-
-        let state = compress::unpack(bytes.freeze(), uncompressed_len)
-            .await
-            .map_err(|err| unreadable(err.to_string()))?;
-        self.merge_local(fence, &kind, state).await
     }
+    if bytes.len() as u64 != len {
+        return Err(unreadable(format!("only {} of {len} bytes arrived", bytes.len())));
+    }
+
+    let state = compress::unpack(bytes.freeze(), uncompressed_len)
+        .await
+        .map_err(|err| unreadable(err.to_string()))?;
+    merge_local(receiver, fence, &kind, state).await
 }
 
 fn no_partition(partition: PartitionId) -> CallError {
     CallError::NoPartition(format!("the cluster has no {partition}; nothing changed"))
 }
 
-impl ServeBulk for Router {
+impl StateReceiver {
+    pub(super) fn new(receiver: Arc<Receiver>) -> Self {
+        Self { receiver, permits: Arc::new(Semaphore::new(RECEIVES_MAX)) }
+    }
+}
+
+impl ServeBulk for StateReceiver {
     fn serve_bulk(&self, mut stream: BulkStream) {
         // If there is no response, the sender retries later.
-        let Ok(permit) = Arc::clone(&self.shared.state_transfers.receive_permits).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             return;
         };
-        let router = self.clone();
+        let receiver = Arc::clone(&self.receiver);
         task::spawn(async move {
-            let result = router.receive_state(&mut stream).await;
+            let result = receive_state(&receiver, &mut stream).await;
             if let Err(CallError::Rejected(reason)) = &result {
                 tracing::warn!(from = %stream.from(), error = reason.text, "state of another cluster rejected");
                 // Drain the stream, because the sender reads the response only after its last chunk.

@@ -3,101 +3,18 @@
 //! The sender has to know whether duplicates are recognised, and which kind owns an idempotency key. So it requests a
 //! description from a primary once for each type, and again after the nodes have changed.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use arc_swap::ArcSwap;
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize};
-use tumen_core::SortedMap;
-use tumen_core::cluster::backup::restore;
-use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{GroupId, Kind};
+use tumen_core::ids::GroupId;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::partitions::session::erasure::ERASE;
-use tumen_core::wire::StableHasher;
 
 use super::call::{Call, no_deduplication_error};
-use super::{CallOptions, LIST_WORKERS, Router, Target};
-use crate::calls::built_in::BuiltInRequests;
+use super::known_kinds::{DESCRIBE, Description};
+use super::{CallOptions, Router, Target};
 use crate::calls::worker::DuplicateHandling;
 use crate::codec;
 use crate::transport::Deadline;
 
-/// Requests the [`Description`] of the message type in the body from a primary.
-pub(super) const DESCRIBE: MessageId = MessageId(0x7475_6d65_6e2e_646d);
-
-/// How a primary handles a message type.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Description {
-    pub(super) kind: Kind,
-    is_replicated: bool,
-    is_query: bool,
-}
-
-impl Description {
-    const fn handling(&self) -> DuplicateHandling {
-        match self {
-            Self { is_query: true, .. } => DuplicateHandling::ReadOnly,
-            Self { is_replicated: true, .. } => DuplicateHandling::AppliedOnce,
-            Self { .. } => DuplicateHandling::AppliedTwice,
-        }
-    }
-}
-
-/// The message types that this node knows without a registration.
-pub(super) struct Unregistered {
-    /// The requests to entities and about sessions, which are the same in all programs.
-    built_in: BuiltInRequests,
-    learned: ArcSwap<SortedMap<MessageId, Description>>,
-    /// Hash of the boots that gave the descriptions.
-    boots: AtomicU64,
-}
-
-impl Unregistered {
-    pub(super) fn new() -> Self {
-        Self { built_in: BuiltInRequests::new(), learned: ArcSwap::default(), boots: AtomicU64::new(0) }
-    }
-
-    /// Forgets the descriptions if a node has started or stopped, because a deploy can change a kind.
-    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
-        let mut boots = StableHasher::new();
-        snapshot.servers().for_each(|member| boots.write_u64(member.info.boot().0));
-        let boots = boots.finish();
-        if self.boots.swap(boots, Ordering::Relaxed) != boots {
-            self.learned.store(Arc::default());
-        }
-    }
-
-    /// The descriptions that primaries have given.
-    pub(super) fn learned(&self) -> arc_swap::Guard<Arc<SortedMap<MessageId, Description>>> {
-        self.learned.load()
-    }
-
-    /// Effect of handling a message twice. `None`: a primary has to describe its type.
-    pub(super) fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
-        match message {
-            DESCRIBE => Some(DuplicateHandling::ReadOnly),
-            LIST_WORKERS | ERASE | restore::CONFIRM | restore::UNREGISTERED => {
-                Some(DuplicateHandling::AppliedTwice)
-            }
-            _ => (self.learned.load().get(&message).map(Description::handling))
-                .or_else(|| self.built_in.known_handling(message)),
-        }
-    }
-}
-
 impl Router {
-    /// Returns whether this message is known to be for a replicated worker, and no query.
-    pub(super) fn changes_replicated_worker(&self, message: MessageId) -> bool {
-        let unregistered = &self.shared.unregistered;
-        let handling =
-            self.shared.kinds.users.known_handling(message).or_else(|| unregistered.handling(message));
-        handling == Some(DuplicateHandling::AppliedOnce)
-            && unregistered.built_in.known_handling(message).is_none()
-    }
-
     /// Runs a call whose message type this program doesn't register.
     pub(super) fn execute_unregistered<'a>(
         &'a self,
@@ -105,7 +22,7 @@ impl Router {
         deadline: Deadline,
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
-            let mut duplicates = self.shared.unregistered.handling(call.message);
+            let mut duplicates = self.shared.kinds.unregistered_handling(call.message);
             if duplicates.is_none() && call.group() == GroupId::Users {
                 duplicates =
                     self.describe(call.target, call.message, call.options).await?.map(|it| it.handling());
@@ -141,8 +58,7 @@ impl Router {
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Option<Description>, CallError>> {
         Box::pin(async move {
-            let learned = &self.shared.unregistered.learned;
-            let known = learned.load().get(&message).cloned();
+            let known = self.shared.kinds.learned().get(&message).cloned();
             if known.is_some() {
                 return Ok(known);
             }
@@ -163,26 +79,8 @@ impl Router {
                 Err(failure) => return Err(failure),
             };
 
-            learned.rcu(|before| {
-                let mut all = SortedMap::clone(before);
-                all.insert(message, description.clone());
-                all
-            });
+            self.shared.kinds.learn(message, &description);
             Ok(Some(description))
         })
-    }
-
-    /// Handles [`DESCRIBE`].
-    pub(super) fn respond_to_describe(&self, body: &Bytes) -> Reply {
-        let kinds = &self.shared.kinds.users;
-        let message = codec::decode(body, codec::FRAME_LEN_MAX).ok().map(MessageId);
-        let kind = message.and_then(|message| kinds.iter().nth(kinds.index_for(message)?));
-        let kind = kind.ok_or_else(|| CallError::Rejected("no worker handles this message type".into()))?;
-        Ok(codec::encode(&Description {
-            kind: kind.name.clone(),
-            is_replicated: kind.is_replicated(),
-            is_query: message.and_then(|message| kinds.known_handling(message))
-                == Some(DuplicateHandling::ReadOnly),
-        }))
     }
 }

@@ -10,14 +10,14 @@ use tumen_core::ids::Version;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::request::CallError;
 
-use super::{Cast, LineId, RESPONSE_WITHIN, is_passing};
+use super::{Cast, LineSender, RESPONSE_WITHIN, is_passing};
 use crate::calls::cast_order::{BatchPosition, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
+use crate::partitions::router::Target;
 use crate::partitions::router::attempt::PendingReply;
 use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot, SessionUse};
 use crate::partitions::router::receiving::is_rejected_unseen;
-use crate::partitions::router::{Router, Target};
 use crate::trace::{self, Outcome, Step};
 use crate::transport::Deadline;
 use crate::{call_chain, clock};
@@ -40,17 +40,15 @@ struct FirstTry<'a> {
     pending: PendingReply,
 }
 
-impl Router {
+impl LineSender<'_> {
     /// Returns the next casts of a queue, if several can travel together.
-    pub(super) fn next_batch(&self, id: LineId, len_max: usize) -> Option<Batch<'_>> {
-        let casts = &self.shared.casts;
-
+    pub(super) fn next_batch(&self, len_max: usize) -> Option<Batch<'_>> {
         let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
-        for cast in casts.lines.lock().get_mut(&id)?.encoded().take(len_max) {
-            if !self.changes_replicated_worker(cast.message) || !cast.cause.is_empty() {
+        for cast in self.casts.lines.lock().get_mut(&self.id)?.encoded().take(len_max) {
+            if !self.router.shared.kinds.changes_replicated_worker(cast.message) || !cast.cause.is_empty() {
                 break;
             }
-            let Ok(room) = casts.batch_room.try_acquire_many(cast.size().div_ceil(1024) as u32) else {
+            let Ok(room) = self.casts.batch_room.try_acquire_many(cast.size().div_ceil(1024) as u32) else {
                 break;
             };
             batch.room.push(room);
@@ -61,18 +59,18 @@ impl Router {
 
     /// Sends a batch. Returns the number of casts that have completed. The others have not run, and stay in their
     /// queue.
-    pub(super) async fn send_batch(&self, id: LineId, casts: &[Cast]) -> usize {
-        let run = self.run_batch(id, casts);
+    pub(super) async fn send_batch(&self, casts: &[Cast]) -> usize {
+        let run = self.run_batch(casts);
         if !trace::is_enabled() {
             return run.await;
         }
-        let partition = id.partition.to_string();
+        let partition = self.id.partition.to_string();
         call_chain::traced(Step::Call, &partition, None, run, |_| Outcome::of(None)).await
     }
 
-    async fn run_batch(&self, id: LineId, casts: &[Cast]) -> usize {
+    async fn run_batch(&self, casts: &[Cast]) -> usize {
         let deadline = Deadline::after(RESPONSE_WITHIN);
-        let tries = self.send_first_tries(id, casts, deadline);
+        let tries = self.send_first_tries(casts, deadline);
         let mut ended = 0;
 
         for FirstTry { numbered, version, pending } in tries {
@@ -85,33 +83,38 @@ impl Router {
             let call = self.call_of(cast);
             let remaining = Deadline::after(RESPONSE_WITHIN);
             let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
-            let reply = self.execute_exactly_once(&call, remaining, Some(first_try)).await;
-            self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
+            let reply = self.router.execute_exactly_once(&call, remaining, Some(first_try)).await;
+            self.router.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
 
             let sent = match reply {
                 Ok(_) => Ok(()),
                 Err(failure) if is_passing(&failure) => self.send_cast(cast).await,
                 Err(failure) => Err(DropReason::of(&failure)),
             };
-            self.end_first_cast(id, sent);
+            self.end_first_cast(sent);
             ended += 1;
         }
         ended
     }
 
     /// Stops at the first cast that would have to wait for its number or for a primary.
-    fn send_first_tries(&self, id: LineId, casts: &[Cast], deadline: Deadline) -> Vec<FirstTry<'_>> {
+    fn send_first_tries(&self, casts: &[Cast], deadline: Deadline) -> Vec<FirstTry<'_>> {
         let batch = clock::random_u64();
         let mut tries = Vec::with_capacity(casts.len());
 
         for (index, cast) in (0..).zip(casts) {
             let with_details = wrap_details(cast.message, &cast.key, true, &cast.body);
             let body = BatchPosition { batch, index }.wrap(&with_details);
-            let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
+            let call =
+                self.router.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
 
-            let Some(numbered) = self.try_acquire_slot_for(SessionUse::Casts(id)) else { break };
+            let Some(numbered) =
+                self.router.shared.client_sessions.try_acquire_slot(self.router, SessionUse::Casts(self.id))
+            else {
+                break;
+            };
             let identity = Some(RequestIdentity::Numbered(numbered.1));
-            let (version, Ok(pending)) = self.send_attempt(&call, identity, deadline) else { break };
+            let (version, Ok(pending)) = self.router.send_attempt(&call, identity, deadline) else { break };
             tries.push(FirstTry { numbered, version, pending });
         }
         tries

@@ -16,10 +16,10 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Header, Reply};
 
 use super::run::RUN_LEN_MAX;
-use super::{LineId, RESPONSE_WITHIN};
+use super::{LineId, LineSender, RESPONSE_WITHIN};
 use crate::calls::delivery::{self, AttemptOutcome};
+use crate::partitions::router::call_error_of;
 use crate::partitions::router::received_runs::{NUMBERED_RUN, RunId};
-use crate::partitions::router::{Router, call_error_of};
 use crate::transport::{Deadline, LaneError, Service};
 
 /// After this time without a report, the receiver may have died, so the next run has one cast.
@@ -60,18 +60,17 @@ impl NumberedRuns {
     }
 }
 
-impl Router {
+impl LineSender<'_> {
     /// Sends packed casts to one process, until it responds or they have certainly not arrived. `None`: that process
     /// may have executed any of them, and can't be asked any more.
-    pub(super) async fn send_numbered(
-        &self,
-        id: LineId,
-        fence: Fence,
-        to: &NodeBoot,
-        packed: &[u8],
-    ) -> Option<Reply> {
-        let number = self.shared.casts.numbered.last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        let run = RunId { sender: self.shared.me.boot, receiver: to.boot, kind: id.kind? as u32, number };
+    pub(super) async fn send_numbered(&self, fence: Fence, to: &NodeBoot, packed: &[u8]) -> Option<Reply> {
+        let number = self.casts.numbered.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        let run = RunId {
+            sender: self.router.shared.me.boot,
+            receiver: to.boot,
+            kind: self.id.kind? as u32,
+            number,
+        };
         let encode = |buffer: &mut BytesMut| {
             Header { fence, message: NUMBERED_RUN, identity: None }.encode(buffer);
             run.encode(buffer);
@@ -82,8 +81,12 @@ impl Router {
         let mut ask_until = None;
         loop {
             let deadline = Deadline::after(RESPONSE_WITHIN);
-            let response =
-                self.shared.transport.send_request(&to.node, Service::Partition, deadline, encode).await;
+            let response = self
+                .router
+                .shared
+                .transport
+                .send_request(&to.node, Service::Partition, deadline, encode)
+                .await;
             match response.unwrap_or(Err(LaneError::Lost { maybe_delivered: true })).map(delivery::decode) {
                 // Another boot of the node has responded.
                 Ok(AttemptOutcome::SessionExpired) => {
@@ -98,19 +101,19 @@ impl Router {
 
             let until = ask_until.get_or_insert_with(|| Instant::now() + ASK_FOR);
             sleep(ASK_EVERY).await;
-            *until = (*until).min(Instant::now() + self.time_to_ask(id, to));
+            *until = (*until).min(Instant::now() + self.time_to_ask(to));
             if Instant::now() >= *until {
                 return None;
             }
         }
     }
 
-    fn time_to_ask(&self, id: LineId, receiver: &NodeBoot) -> Duration {
-        let table = self.routing_table();
+    fn time_to_ask(&self, receiver: &NodeBoot) -> Duration {
+        let table = self.router.routing_table();
         if !table.serving_nodes().contains(receiver) {
             return Duration::ZERO;
         }
-        let is_replaced = table.primary_of(id.partition).is_ok_and(|route| route.primary != receiver);
+        let is_replaced = table.primary_of(self.id.partition).is_ok_and(|route| route.primary != receiver);
         if is_replaced { ASK_PREVIOUS_PRIMARY_FOR } else { ASK_FOR }
     }
 }

@@ -8,14 +8,14 @@ use tumen_core::ids::Version;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::routing::RouteError;
 
-use super::{Cast, LineId, Pace, RESPONSE_WITHIN, is_passing};
+use super::{Cast, LineSender, Pace, RESPONSE_WITHIN, is_passing};
 use crate::calls::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd, RunReport};
 use crate::calls::delivery::Delivery;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::worker::{DuplicateHandling, WorkerKind};
+use crate::partitions::router::Target;
 use crate::partitions::router::receiving::deliver_one;
 use crate::partitions::router::retry::RetryBackoff;
-use crate::partitions::router::{Router, Target};
 use crate::task;
 use crate::trace::{self, Outcome};
 use crate::transport::Deadline;
@@ -76,52 +76,62 @@ pub(super) struct FailedTry {
     failure: CallError,
 }
 
-impl Router {
+impl LineSender<'_> {
     /// Continues a queue that has nothing in flight.
-    pub(super) fn continue_line(&self, id: LineId) {
-        if !self.send_run_here(id) {
-            self.spawn_line(id, None);
+    pub(super) fn continue_line(&self) {
+        if !self.send_run_here() {
+            self.spawn_line(None);
         }
     }
 
-    fn spawn_line(&self, id: LineId, failed: Option<FailedTry>) {
-        task::spawn_on(&self.shared.casts.runtime, self.clone().run_line(id, failed));
+    fn spawn_line(&self, failed: Option<FailedTry>) {
+        let router = self.router.clone();
+        let id = self.id;
+        task::spawn_on(
+            &self.casts.runtime,
+            async move { LineSender::new(&router, id).run_line(failed).await },
+        );
     }
 
     /// Sends a run to a local worker. Returns false unless the worker is unreplicated and serves on this node. After
     /// true, either the queue was removed, or the run's response continues it.
-    pub(super) fn send_run_here(&self, id: LineId) -> bool {
+    pub(super) fn send_run_here(&self) -> bool {
         // A traced cast has a span, which its task enters.
-        if self.plain_kind_of(id).is_none() || trace::is_enabled() || self.shared.casts.is_stopped() {
+        if self.plain_kind_of().is_none() || trace::is_enabled() || self.casts.is_stopped() {
             return false;
         }
-        let table = self.shared.routing_table.load();
+        let table = self.router.shared.routes.table();
         let version = table.version();
-        let slot = table.fence_of(id.partition).ok().and_then(|fence| self.open_slot(fence));
+        let slot = table
+            .fence_of(self.id.partition)
+            .ok()
+            .and_then(|fence| self.router.shared.receiver.open_slot(fence));
         drop(table);
-        let Some((slot, kind)) = slot.zip(id.kind) else { return false };
-        if !self.shared.lease_guard.is_open() {
+        let Some((slot, kind)) = slot.zip(self.id.kind) else { return false };
+        if !self.router.shared.lease_guard.is_open() {
             return false;
         }
 
-        let (first, rest) = match self.next_local_run(id) {
+        let (first, rest) = match self.next_local_run() {
             NextLocalRun::Ready(first, rest) => (first, rest),
             NextLocalRun::QueueEmpty => return true,
             NextLocalRun::Traced => return false,
         };
 
         let deadline = Deadline::after(RESPONSE_WITHIN);
-        let router = self.clone();
+        let router = self.router.clone();
+        let id = self.id;
         let on_end = move |RunEnd { report, returned }| {
-            if let Some(line) = router.shared.casts.lines.lock().get_mut(&id) {
+            let sender = LineSender::new(&router, id);
+            if let Some(line) = sender.casts.lines.lock().get_mut(&id) {
                 line.queued()
                     .skip(report.succeeded)
                     .zip(returned)
                     .for_each(|(queued, plain)| queued.plain = plain);
             }
-            match router.end_run(id, report, version, deadline) {
-                None => router.continue_line(id),
-                failed => router.spawn_line(id, failed),
+            match sender.end_run(report, version, deadline) {
+                None => sender.continue_line(),
+                failed => sender.spawn_line(failed),
             }
         };
         deliver_one(&slot, kind, Delivery::local_run(first, rest, deadline.instant(), Box::new(on_end)));
@@ -129,10 +139,10 @@ impl Router {
     }
 
     /// Packs the first casts of a queue, and moves their plain messages into the run. An empty queue is removed.
-    fn next_local_run(&self, id: LineId) -> NextLocalRun {
-        let mut lines = self.shared.casts.lines.lock();
-        let Some(line) = lines.get_mut(&id).filter(|line| line.len() > 0) else {
-            lines.remove(&id);
+    fn next_local_run(&self) -> NextLocalRun {
+        let mut lines = self.casts.lines.lock();
+        let Some(line) = lines.get_mut(&self.id).filter(|line| line.len() > 0) else {
+            lines.remove(&self.id);
             return NextLocalRun::QueueEmpty;
         };
 
@@ -163,8 +173,8 @@ impl Router {
     }
 
     /// Sends the next casts of a queue to their primary as a run. Returns false if `first` has to travel as a call.
-    pub(super) async fn send_run(&self, id: LineId, first: &Cast, pace: &mut Pace) -> bool {
-        let Some(kind) = self.plain_kind_of(id) else { return false };
+    pub(super) async fn send_run(&self, first: &Cast, pace: &mut Pace) -> bool {
+        let Some(kind) = self.plain_kind_of() else { return false };
         let doubt = self.doubt_of(kind, first.message, first.is_idempotent);
         let is_alike = |next: &Cast| {
             (next.message == first.message && next.is_idempotent == first.is_idempotent)
@@ -174,8 +184,8 @@ impl Router {
         let deadline = Deadline::after(RESPONSE_WITHIN);
         let window = if first.size() > RUN_BYTES_MAX || doubt == Doubt::DropOne { 1 } else { pace.run_len };
         let sent = match doubt {
-            Doubt::AskAgain => self.send_numbered_run(id, window, is_alike).await,
-            _ if window > 1 => self.send_unnumbered_run(id, first, window, is_alike).await,
+            Doubt::AskAgain => self.send_numbered_run(window, is_alike).await,
+            _ if window > 1 => self.send_unnumbered_run(first, window, is_alike).await,
             _ => None,
         };
         let Some(SentRun { len, version, report }) = sent else { return false };
@@ -184,12 +194,12 @@ impl Router {
             Ok(report) => {
                 let taken = report.succeeded + 1;
                 pace.run_len = RUN_LEN_MAX.min(2 * if taken < len { taken } else { pace.run_len });
-                self.end_run(id, report, version, deadline)
+                self.end_run(report, version, deadline)
             }
             Err(RunFailure::Returned(failure)) => Some(FailedTry { version, failure }),
             Err(RunFailure::InDoubt(_)) if doubt == Doubt::Resend => return false,
             Err(RunFailure::InDoubt(reason)) => {
-                (0..len).for_each(|_| self.end_first_cast(id, Err(reason)));
+                (0..len).for_each(|_| self.end_first_cast(Err(reason)));
                 None
             }
         };
@@ -197,11 +207,15 @@ impl Router {
             // A retry as a call would be in doubt if the connection broke.
             Some(FailedTry { version, failure }) if doubt == Doubt::AskAgain && is_passing(&failure) => {
                 let backoff = pace.backoff.get_or_insert_with(|| RetryBackoff::new(deadline.instant()));
-                if backoff.wait(self.versions(), Some(id.partition), version, &failure).await.is_some() {
+                if backoff
+                    .wait(self.router.versions(), Some(self.id.partition), version, &failure)
+                    .await
+                    .is_some()
+                {
                     return true;
                 }
             }
-            Some(failed) => self.finish_first_cast(id, failed).await,
+            Some(failed) => self.finish_first_cast(failed).await,
             None => {}
         }
         pace.backoff = None;
@@ -210,36 +224,34 @@ impl Router {
 
     async fn send_unnumbered_run(
         &self,
-        id: LineId,
         first: &Cast,
         len_max: usize,
         is_alike: impl Fn(&Cast) -> bool,
     ) -> Option<SentRun> {
-        let Run { packed, len } = self.next_run(id, len_max, is_alike).filter(|run| run.len > 1)?;
-        let _room = self.shared.casts.batch_room.try_acquire_many(packed.len().div_ceil(1024) as u32).ok()?;
+        let Run { packed, len } = self.next_run(len_max, is_alike).filter(|run| run.len > 1)?;
+        let _room = self.casts.batch_room.try_acquire_many(packed.len().div_ceil(1024) as u32).ok()?;
 
         let deadline = Deadline::after(RESPONSE_WITHIN);
-        let call =
-            self.new_call(Target::Partition(id.partition), CAST_RUN, packed.into(), first.options(), None);
-        let (version, pending) = self.send_attempt(&call, None, deadline);
+        let call = self.router.new_call(
+            Target::Partition(self.id.partition),
+            CAST_RUN,
+            packed.into(),
+            first.options(),
+            None,
+        );
+        let (version, pending) = self.router.send_attempt(&call, None, deadline);
         let report = read_report(pending.ok()?.wait(deadline).await.into_reply(), len);
         Some(SentRun { len, version, report })
     }
 
-    async fn send_numbered_run(
-        &self,
-        id: LineId,
-        len_max: usize,
-        is_alike: impl Fn(&Cast) -> bool,
-    ) -> Option<SentRun> {
-        let casts = &self.shared.casts;
+    async fn send_numbered_run(&self, len_max: usize, is_alike: impl Fn(&Cast) -> bool) -> Option<SentRun> {
         let (version, primary) = {
-            let table = self.routing_table();
-            let primary = table.primary_of(id.partition).map(|route| route.primary.clone());
-            (table.version(), primary.and_then(|primary| Ok((primary, table.fence_of(id.partition)?))))
+            let table = self.router.routing_table();
+            let primary = table.primary_of(self.id.partition).map(|route| route.primary.clone());
+            (table.version(), primary.and_then(|primary| Ok((primary, table.fence_of(self.id.partition)?))))
         };
         let (to, fence) = match primary {
-            Ok((to, fence)) if to != self.shared.me => (to, fence),
+            Ok((to, fence)) if to != self.router.shared.me => (to, fence),
             Err(RouteError::NoPrimary(_)) => {
                 return Some(SentRun {
                     len: 0,
@@ -250,43 +262,45 @@ impl Router {
             Ok(_) | Err(_) => return None,
         };
 
-        let window = casts.numbered.take_window(id, to.boot);
-        let Run { packed, len } = self.next_run(id, window.min(len_max), is_alike)?;
+        let window = self.casts.numbered.take_window(self.id, to.boot);
+        let Run { packed, len } = self.next_run(window.min(len_max), is_alike)?;
         // One cast needs no room, just as if it were a call. So a worker that never responds can't block the others.
-        let room = casts.batch_room.try_acquire_many(packed.len().div_ceil(1024) as u32);
+        let room = self.casts.batch_room.try_acquire_many(packed.len().div_ceil(1024) as u32);
         let Run { packed, len } =
-            if room.is_ok() { Run { packed, len } } else { self.next_run(id, 1, |_| true)? };
+            if room.is_ok() { Run { packed, len } } else { self.next_run(1, |_| true)? };
 
-        let reply = self.send_numbered(id, fence, &to, &packed).await;
+        let reply = self.send_numbered(fence, &to, &packed).await;
         let report =
             reply.map_or(Err(RunFailure::InDoubt(DropReason::NodeLost)), |reply| read_report(reply, len));
         if report.as_ref().is_ok_and(|report| report.last.is_ok()) {
-            casts.numbered.widen(id, to.boot, window);
+            self.casts.numbered.widen(self.id, to.boot, window);
         }
         Some(SentRun { len, version, report })
     }
 
     /// Retries the first cast of a queue if that is safe and may help, and completes it.
-    pub(super) async fn finish_first_cast(&self, id: LineId, FailedTry { version, failure }: FailedTry) {
-        let Some(cast) = self.shared.casts.first(id) else { return };
+    pub(super) async fn finish_first_cast(&self, FailedTry { version, failure }: FailedTry) {
+        let Some(cast) = self.casts.first(self.id) else { return };
         let deadline = Deadline::after(RESPONSE_WITHIN);
         let call = self.call_of(&cast);
-        let reply =
-            self.retry(&call, DuplicateHandling::AppliedTwice, deadline.instant(), version, failure).await;
-        self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
+        let reply = self
+            .router
+            .retry(&call, DuplicateHandling::AppliedTwice, deadline.instant(), version, failure)
+            .await;
+        self.router.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
 
         let sent = match reply {
             Ok(_) => Ok(()),
             Err(failure) if is_passing(&failure) => self.send_cast(&cast).await,
             Err(failure) => Err(DropReason::of(&failure)),
         };
-        self.end_first_cast(id, sent);
+        self.end_first_cast(sent);
     }
 
     /// Packs the first cast of a queue, and the following ones that `is_alike` accepts.
-    fn next_run(&self, id: LineId, len_max: usize, is_alike: impl Fn(&Cast) -> bool) -> Option<Run> {
-        let mut lines = self.shared.casts.lines.lock();
-        let casts = lines.get_mut(&id)?.encoded().take(len_max);
+    fn next_run(&self, len_max: usize, is_alike: impl Fn(&Cast) -> bool) -> Option<Run> {
+        let mut lines = self.casts.lines.lock();
+        let casts = lines.get_mut(&self.id)?.encoded().take(len_max);
         let mut run = Run { packed: Vec::with_capacity(casts.len() * PACKED_LEN_USUAL), len: 0 };
         let mut size = 0;
         for cast in casts {
@@ -303,26 +317,22 @@ impl Router {
     }
 
     /// Removes the casts that have succeeded. Returns the failure of the next one.
-    fn end_run(
-        &self,
-        id: LineId,
-        report: RunReport,
-        version: Version,
-        deadline: Deadline,
-    ) -> Option<FailedTry> {
+    fn end_run(&self, report: RunReport, version: Version, deadline: Deadline) -> Option<FailedTry> {
         let succeeded = report.succeeded + usize::from(report.last.is_ok());
         if succeeded > 0 {
-            self.durations().record_times(Outcome::Ok, deadline.elapsed(), succeeded as u64);
-            self.shared.casts.remove_first(id, succeeded);
+            self.router.durations().record_times(Outcome::Ok, deadline.elapsed(), succeeded as u64);
+            self.casts.remove_first(self.id, succeeded);
         }
         report.last.err().map(|failure| FailedTry { version, failure })
     }
 
     /// Returns whether such a cast goes to an unreplicated worker on another node, and can't join a run.
-    pub(super) fn travels_alone(&self, id: LineId, message: MessageId, is_idempotent: bool) -> bool {
-        let table = self.shared.routing_table.load();
-        let is_remote = table.fence_of(id.partition).is_ok_and(|fence| self.open_slot(fence).is_none());
-        let doubt = self.plain_kind_of(id).map(|kind| self.doubt_of(kind, message, is_idempotent));
+    pub(super) fn travels_alone(&self, message: MessageId, is_idempotent: bool) -> bool {
+        let table = self.router.shared.routes.table();
+        let is_remote = table
+            .fence_of(self.id.partition)
+            .is_ok_and(|fence| self.router.shared.receiver.open_slot(fence).is_none());
+        let doubt = self.plain_kind_of().map(|kind| self.doubt_of(kind, message, is_idempotent));
         is_remote && doubt == Some(Doubt::DropOne)
     }
 
@@ -338,8 +348,8 @@ impl Router {
         }
     }
 
-    fn plain_kind_of(&self, id: LineId) -> Option<&WorkerKind> {
-        self.shared.kinds.users.iter().nth(id.kind?).filter(|kind| !kind.is_replicated())
+    fn plain_kind_of(&self) -> Option<&WorkerKind> {
+        self.router.shared.kinds.users().iter().nth(self.id.kind?).filter(|kind| !kind.is_replicated())
     }
 }
 
