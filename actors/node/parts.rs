@@ -125,7 +125,7 @@ impl NodeParts {
         self.configuration.forget();
         self.runtime.invariant_monitor.record_left_cluster();
         self.view.snapshots.clear();
-        self.view.replace_leader(snapshot.leader.clone(), snapshot.term);
+        self.view.leader.replace(snapshot.leader.clone(), snapshot.term);
         self.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::LeftCluster);
     }
 }

@@ -156,17 +156,17 @@ impl Runtime {
 
     /// Returns the leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeName> {
-        self.parts.view.leader()
+        self.parts.view.leader.current()
     }
 
     /// Returns the newest leader's term that this node knows.
     pub fn term(&self) -> Term {
-        self.parts.view.leader_term().max(self.leadership().borrow().term)
+        self.parts.view.leader.term().max(self.leadership().borrow().term)
     }
 
     /// Returns the voters, as far as this node knows. During a membership change these are the future voters.
     pub fn voters(&self) -> BTreeSet<NodeName> {
-        self.parts.view.voters(&self.parts.raft.consensus())
+        self.parts.view.voters.current(&self.parts.raft.consensus())
     }
 
     /// Returns the progress of the partitions that this node should serve.

@@ -244,7 +244,7 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
     let Some(snapshot) = parts.view.snapshots.newest() else { return };
     let mut partitions = Vec::new();
     for member in &snapshot.members {
-        if *member.id() != parts.id && parts.view.is_connected(member.id()) {
+        if *member.id() != parts.id && parts.view.peers.is_connected(member.id()) {
             let led = local_assignments(member.id(), &snapshot).into_keys();
             partitions.extend(led.filter(|partition| partition.group == GroupId::Users).take(PROBES_MAX));
         }
@@ -273,7 +273,7 @@ fn has_peer_with_effects(parts: &NodeParts) -> bool {
     let Some(snapshot) = parts.view.snapshots.newest() else { return false };
     let is_stopping_peer = |id: &NodeBoot| {
         let is_leaving = snapshot.member(id.node.as_str()).is_some_and(|it| it.status == Status::Leaving);
-        is_leaving && *id != parts.id && parts.view.is_connected(id)
+        is_leaving && *id != parts.id && parts.view.peers.is_connected(id)
     };
     RetainedReport::<bool>::new(&parts.hub, IN_PLACE_TOPIC).collect(is_stopping_peer).next().is_some()
 }
@@ -347,7 +347,10 @@ fn successors(parts: &NodeParts) -> Vec<NodeName> {
         .members
         .iter()
         .filter(|member| *member.id() != parts.id && member.status == Status::Up && !member.info.is_caller());
-    others.filter(|member| parts.view.is_connected(member.id())).map(|member| member.name().clone()).collect()
+    others
+        .filter(|member| parts.view.peers.is_connected(member.id()))
+        .map(|member| member.name().clone())
+        .collect()
 }
 
 /// Stops the node's parts in the reverse order of their start.
@@ -435,7 +438,7 @@ async fn wait_for_replicas(parts: &NodeParts) {
 fn judge_exit(parts: &NodeParts, snapshot: Arc<Snapshot>) -> bool {
     let Some(configuration) = parts.configuration.of(snapshot.cluster) else { return false };
     let reached = parts.transport.sessions().into_iter().map(|session| session.peer).collect_set();
-    let lagging = parts.view.lagging.lock().clone();
+    let lagging = parts.view.lagging.current();
     let exit = Exit::of(&Facts::of_replicas(snapshot, reached, lagging, &configuration), &parts.id.node);
 
     let is_early = exit.is_early();
@@ -465,7 +468,7 @@ async fn hand_over_vote(parts: &NodeParts) {
         let store_id = consensus.store_id();
 
         // Raft does not inform a node that loses its voting right about the end of the change. The leader does.
-        let is_excluded = parts.view.is_excluded_from_voters(name, &current);
+        let is_excluded = parts.view.voters.excludes(name, &current);
         let no_longer_votes =
             !current.voters.contains_key(&store_id) && (current.voters_committed || is_excluded);
         if no_longer_votes {

@@ -145,7 +145,7 @@ async fn start_lease_keeper(
     let keeper = place.spawn(keeper).await?;
     parts.runtime.ports.lease_keeper.attach(keeper.clone());
 
-    let leader = parts.view.leader();
+    let leader = parts.view.leader.current();
     if let Some(leader) = leader {
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader));
     }

@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::cluster::lease_keeper::Lease;
 use crate::node::arbiter::record::Arbitration;
 use crate::node::consensus::raft_node::CurrentRaftNode;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::ConnectedPeers;
 
 /// The longest wait in one request, which also delays the request's other changes.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub(crate) struct ConsentGate {
     pub(crate) clock: Clock,
     pub(crate) arbitration: Arc<Arbitration>,
     pub(crate) raft: Arc<CurrentRaftNode>,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) peers: ConnectedPeers,
     pub(crate) lease: Lease,
 }
 
@@ -45,7 +45,7 @@ impl ConsentGate {
         let snapshot = consensus.state().borrow().state.snapshot.clone();
         let Some(snapshot) = snapshot.filter(|_| is_leader) else { return updates };
 
-        let is_reached = |id: &NodeBoot| *id == self.me || self.view.is_connected(id);
+        let is_reached = |id: &NodeBoot| *id == self.me || self.peers.is_connected(id);
         let waiting: Vec<_> = updates.extract_if(.., |it| needs_consent(&snapshot, it, is_reached)).collect();
         let Some(asked_at) = waiting.iter().map(|update| self.ask(update)).max() else { return updates };
 

@@ -6,8 +6,6 @@
 //!                                                        └─ deserted ───────────────▶ another member may have taken over
 //! ```
 
-use std::sync::atomic::Ordering;
-
 use tumen_core::cluster::arbiter::ArbiterConcern;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::membership::local_view::LeaseWatch;
@@ -36,15 +34,15 @@ pub(crate) fn check(
     let now = parts.clock.now();
     let lacks_majority =
         majority.check(now, snapshot.map(|it| it.cluster), parts.runtime.lease.is_granted(now));
-    outage.lacks_majority.store(lacks_majority, Ordering::Relaxed);
+    outage.set_lacks_majority(lacks_majority);
 
     let others = || snapshot.into_iter().flat_map(Snapshot::servers).filter(|it| *it.id() != parts.id);
-    if others().any(|member| parts.view.is_connected(member.id())) {
-        outage.is_deserted.store(false, Ordering::Relaxed);
+    if others().any(|member| parts.view.peers.is_connected(member.id())) {
+        outage.set_deserted(false);
     } else if others().any(|member| matches!(member.status, Status::Up | Status::Lost)) {
-        outage.is_deserted.store(true, Ordering::Relaxed);
+        outage.set_deserted(true);
     } else if parts.runtime.lease_guard.is_open() {
-        outage.is_deserted.store(false, Ordering::Relaxed);
+        outage.set_deserted(false);
     }
 
     let pause = || Reason::Arbiter { concern: ArbiterConcern::Paused, details: PAUSED.to_owned() };
@@ -59,7 +57,7 @@ pub(crate) fn is_paused(parts: &NodeParts) -> bool {
         return false;
     }
     let Some(snapshot) = parts.view.snapshots.newest() else { return false };
-    if !snapshot.names(&parts.id) || parts.view.outage.lacks_majority.load(Ordering::Relaxed) {
+    if !snapshot.names(&parts.id) || parts.view.outage.lacks_majority() {
         return false;
     }
 

@@ -38,7 +38,8 @@ pub(super) fn actors(parts: &NodeParts) -> ActorProblems {
         id: parts.id.clone(),
         clock: parts.clock,
         hub: parts.hub.clone(),
-        view: Arc::clone(&parts.view),
+        snapshots: parts.view.snapshots.clone(),
+        health: parts.view.health.clone(),
         actor_tracker: parts.runtime.lease_guard.actor_tracker().clone(),
         threads: ThreadMeter::new(&Handle::current()),
         router: parts.runtime.router.clone(),
@@ -50,7 +51,8 @@ pub(super) fn calls(parts: &NodeParts) -> CallReports {
     CallReports {
         id: parts.id.clone(),
         hub: parts.hub.clone(),
-        view: Arc::clone(&parts.view),
+        connectivity: parts.view.connectivity.clone(),
+        health: parts.view.health.clone(),
         counts: Arc::clone(parts.runtime.router.outcomes()),
     }
 }
@@ -61,7 +63,8 @@ pub(super) fn work(parts: &NodeParts) -> WorkReports {
         clock: parts.clock,
         id: parts.id.clone(),
         hub: parts.hub.clone(),
-        view: Arc::clone(&parts.view),
+        connectivity: parts.view.connectivity.clone(),
+        health: parts.view.health.clone(),
         actor_tracker: parts.runtime.lease_guard.actor_tracker().clone(),
     }
 }
@@ -69,7 +72,7 @@ pub(super) fn work(parts: &NodeParts) -> WorkReports {
 pub(super) fn capacity(parts: &NodeParts) -> CapacityReports {
     CapacityReports::new(
         &parts.hub,
-        Arc::clone(&parts.view),
+        &parts.view,
         parts.runtime.replication.clone(),
         parts.runtime.extension.clone(),
         parts.runtime.ports.coordinator.clone(),
@@ -83,7 +86,10 @@ pub(super) fn disks(parts: &NodeParts) -> DiskStalls {
         hub: parts.hub.clone(),
         transport: parts.transport.clone(),
         lifecycle: Arc::clone(&parts.lifecycle),
-        view: Arc::clone(&parts.view),
+        snapshots: parts.view.snapshots.clone(),
+        leader: parts.view.leader.clone(),
+        voters: parts.view.voters.clone(),
+        health: parts.view.health.clone(),
         raft: Arc::clone(&parts.raft),
         replication: parts.runtime.replication.clone(),
         coordinator: parts.runtime.ports.coordinator.clone(),
@@ -95,7 +101,7 @@ pub(super) fn links(parts: &NodeParts) -> LinkReports {
         parts.id.clone(),
         &parts.hub,
         parts.transport.clone(),
-        Arc::clone(&parts.view),
+        &parts.view,
         Arc::clone(&parts.raft),
         parts.runtime.lease.clone(),
         parts.runtime.ports.coordinator.clone(),
@@ -107,7 +113,8 @@ pub(super) fn placement(parts: &NodeParts) -> PlacementReports {
         id: parts.id.clone(),
         clock: parts.clock,
         hub: parts.hub.clone(),
-        view: Arc::clone(&parts.view),
+        snapshots: parts.view.snapshots.clone(),
+        leader: parts.view.leader.clone(),
         has_effects: parts.runtime.extension.as_ref().is_some_and(|it| it.declared().has_effects),
         in_place: Arc::clone(&parts.runtime.in_place),
         name_table: parts.runtime.names.table().clone(),

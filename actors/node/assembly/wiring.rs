@@ -202,7 +202,7 @@ pub(super) fn node_parts(
         hub.clone(),
         Arc::clone(&raft),
         Arc::clone(&identity),
-        Arc::clone(&view),
+        &view,
     ));
     let rollback_detector = Arc::new(RollbackDetector::new(
         common.id.clone(),
@@ -218,7 +218,7 @@ pub(super) fn node_parts(
         clock: common.clock,
         arbitration,
         raft: Arc::clone(&raft),
-        view: Arc::clone(&view),
+        peers: view.peers.clone(),
         lease: runtime.lease.clone(),
     });
     let leader_requests = leader_requests(&transport, &runtime, &view, consent);
@@ -363,7 +363,7 @@ fn cluster_view(settings: &Settings, common: &CommonParts, applied_snapshot: App
 fn leader_requests(
     transport: &Transport,
     runtime: &LocalRuntime,
-    view: &Arc<ClusterView>,
+    view: &ClusterView,
     consent: Option<ConsentGate>,
 ) -> LeaderRequests {
     let local = LocalResponder {
@@ -375,5 +375,10 @@ fn leader_requests(
         lease: runtime.lease.clone(),
         lease_guard: runtime.lease_guard.clone(),
     };
-    LeaderRequests { local, transport: transport.clone(), view: Arc::clone(view) }
+    LeaderRequests {
+        local,
+        transport: transport.clone(),
+        snapshots: view.snapshots.clone(),
+        leader: view.leader.clone(),
+    }
 }

@@ -34,11 +34,12 @@ use crate::clock::{self, Clock};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::consensus::CommitError;
 use crate::cluster::pubsub::{Hub, Subscription, TopicEvent};
+use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::names::failure::COPY_FULL;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::membership::cluster_identity::ClusterIdentity;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::{ClusterView, KnownLeader};
 use crate::task;
 use crate::transport::{
     self, DATA_LEN_MAX, IncomingRequest, LaneError, Serve, ServeError, Service, Transport,
@@ -76,7 +77,8 @@ pub(crate) struct ClusterConfig {
     hub: Hub,
     raft: Arc<CurrentRaftNode>,
     identity: Arc<ClusterIdentity>,
-    view: Arc<ClusterView>,
+    snapshots: Snapshots,
+    leader: KnownLeader,
     pub(crate) store: ConfigStore,
     /// True if this node has received everything that a leader announced since the node started.
     is_up_to_date: AtomicBool,
@@ -156,7 +158,7 @@ impl ClusterConfig {
         hub: Hub,
         raft: Arc<CurrentRaftNode>,
         identity: Arc<ClusterIdentity>,
-        view: Arc<ClusterView>,
+        view: &ClusterView,
     ) -> Self {
         let me = identity.info.id.node.clone();
         let store = identity.client_writes.store.clone();
@@ -167,7 +169,8 @@ impl ClusterConfig {
             hub,
             raft,
             identity,
-            view,
+            snapshots: view.snapshots.clone(),
+            leader: view.leader.clone(),
             store,
             is_up_to_date: AtomicBool::new(false),
             freshness: Mutex::default(),
@@ -286,7 +289,7 @@ impl ClusterConfig {
     /// Sends the write to the leader once.
     async fn try_write(&self, write: &Write, hint: Option<NodeName>, deadline: Instant) -> ConfigReply {
         let deadline = deadline.min(Instant::now() + self.try_within());
-        let Some(to) = hint.or_else(|| self.view.leader()) else {
+        let Some(to) = hint.or_else(|| self.leader.current()) else {
             return ConfigReply::NotLeader(None);
         };
         if to == self.me {
@@ -478,7 +481,7 @@ impl ClusterConfig {
         }
         let store = &self.store;
         // A node that is still moving to the announcing cluster needs the configuration of the one that it leaves.
-        if self.view.snapshots.cluster() == Some(announcement.cluster) {
+        if self.snapshots.cluster() == Some(announcement.cluster) {
             store.clear_unless_of(announcement.cluster);
         }
         store.apply_changes(announcement.cluster, &announcement.changes);
@@ -496,7 +499,7 @@ impl ClusterConfig {
     async fn pull(&self, wanted: ConfigVersion) {
         let Some(cluster) = self.own_cluster() else { return };
         let store = &self.store;
-        let leader = self.view.leader();
+        let leader = self.leader.current();
         let others = self.transport.sessions().into_iter().map(|session| session.peer.node);
         let candidates = leader.iter().cloned().chain(others.filter(|node| leader.as_ref() != Some(node)));
         for node in candidates.filter(|node| *node != self.me).collect::<Vec<_>>() {
@@ -691,7 +694,7 @@ fn config_topic() -> Topic {
 /// Handles the leaders' announcements, and pulls missing changes.
 pub(crate) async fn follow(config: Arc<ClusterConfig>) {
     let mut announcements = config.hub.subscribe(&config_topic(), ANNOUNCEMENTS_MAX);
-    let mut snapshots = config.view.snapshots.subscribe();
+    let mut snapshots = config.snapshots.subscribe();
     let mut missing = None;
 
     loop {

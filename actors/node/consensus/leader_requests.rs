@@ -22,7 +22,7 @@ use crate::cluster::lease_keeper::Lease;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::node::arbiter::consent::ConsentGate;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::KnownLeader;
 use crate::replication::Replication;
 use crate::task;
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
@@ -48,7 +48,8 @@ pub enum LeaderRequestError {
 pub(crate) struct LeaderRequests {
     pub(crate) local: LocalResponder,
     pub(crate) transport: Transport,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) leader: KnownLeader,
 }
 
 /// Handles requests on this node. Cheap to clone.
@@ -73,7 +74,7 @@ impl LeaderRequests {
         within: Duration,
     ) -> Option<RequestResult> {
         let deadline = Instant::now() + within;
-        let cluster = self.view.snapshots.cluster();
+        let cluster = self.snapshots.cluster();
         if *to == self.transport.local().node {
             return self.local.handle(cluster, request, deadline).await.ok();
         }
@@ -104,15 +105,15 @@ impl LeaderRequests {
         let deadline = Instant::now() + within;
         let mut hint: Option<NodeName> = None;
         let mut attempt: u32 = 0;
-        let cluster = self.view.snapshots.cluster();
+        let cluster = self.snapshots.cluster();
 
         loop {
-            if cluster.is_some() && self.view.snapshots.cluster() != cluster {
+            if cluster.is_some() && self.snapshots.cluster() != cluster {
                 // This node has left the cluster that the request belongs to.
                 return Err(LeaderRequestError::NoLeader);
             }
 
-            let to = hint.take().or_else(|| self.view.leader());
+            let to = hint.take().or_else(|| self.leader.current());
             let reply = match to.clone() {
                 Some(to) if to == self.transport.local().node => {
                     self.local.handle(cluster, request.clone(), deadline).await?

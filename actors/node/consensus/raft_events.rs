@@ -35,7 +35,7 @@ use crate::cluster::pubsub::Hub;
 use crate::codec;
 use crate::maintenance_timer;
 use crate::node::lifecycle::{Lifecycle, StartError};
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::KnownVoters;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::store::Store;
@@ -175,7 +175,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
 
     // The leader of the cluster that this node joins may have announced itself already.
     if !parts.runtime.lease_guard.is_leaving() {
-        parts.view.learn_leader(leadership.leader.as_ref(), leadership.term);
+        parts.view.leader.learn(leadership.leader.as_ref(), leadership.term);
     }
     if !leadership.is_leader {
         withdraw_announcements(parts);
@@ -193,7 +193,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
     }
 
     // While openraft waits for the disk, it does not learn of a newer leader.
-    let is_outdated = parts.view.leader_term() > leadership.term && parts.raft.store().writes().is_waiting;
+    let is_outdated = parts.view.leader.term() > leadership.term && parts.raft.store().writes().is_waiting;
     if !is_outdated && let Some(leader) = &leadership.leader {
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader.clone()));
     }
@@ -306,7 +306,7 @@ fn steady_members(parts: &NodeParts, snapshot: &Snapshot, departures: &Departure
     let steady = snapshot.servers().filter(|member| {
         member.status == Status::Up
             && !snapshot.is_silent(member)
-            && (*member.id() == parts.id || parts.view.is_connected(member.id()))
+            && (*member.id() == parts.id || parts.view.peers.is_connected(member.id()))
             && departures.get(member.id()).is_none()
             && !unhealthy.contains(&member.name())
     });
@@ -338,7 +338,7 @@ async fn retire_when_not_voter(parts: Arc<Opaque<NodeParts>>, consensus: consens
     let mut last_message = consensus.last_leader_message();
     loop {
         ticks.tick().await;
-        let has_lost_vote = !has_voting_right(&parts.view, &parts.id.node, &consensus);
+        let has_lost_vote = !has_voting_right(&parts.view.voters, &parts.id.node, &consensus);
         let silent = std::mem::replace(&mut last_message, consensus.last_leader_message()) == last_message;
         checks = if has_lost_vote && silent { checks + 1 } else { 0 };
         if checks < RETIRE_AFTER_CHECKS {
@@ -359,10 +359,10 @@ async fn retire_when_not_voter(parts: Arc<Opaque<NodeParts>>, consensus: consens
 }
 
 /// Returns true if this node has a voting right, if that is uncertain, or if its Raft node does not run.
-fn has_voting_right(view: &ClusterView, me: &NodeName, consensus: &consensus::Handle) -> bool {
+fn has_voting_right(voters: &KnownVoters, me: &NodeName, consensus: &consensus::Handle) -> bool {
     let metrics = consensus.metrics();
     let metrics = metrics.borrow();
-    let is_excluded = view.is_excluded_from_voters(me, &metrics);
+    let is_excluded = voters.excludes(me, &metrics);
     !metrics.running || metrics.voters.contains_key(&consensus.store_id()) || !is_excluded
 }
 
@@ -372,7 +372,7 @@ fn announce_voters(parts: &NodeParts, consensus: &consensus::Handle, nodes: BTre
     let term = leadership.term;
     if leadership.is_leader
         && !parts.runtime.lease_guard.is_leaving()
-        && parts.view.learn_voters(term, nodes.clone())
+        && parts.view.voters.learn(term, nodes.clone())
     {
         let cluster = consensus.cluster();
         announce_to_all(&parts.transport, &CoordinatorFrame::AnnounceVoters { cluster, term, voters: nodes });
@@ -399,7 +399,7 @@ pub(crate) fn announce_leadership_to(parts: &NodeParts, node: &NodeName) {
     let cluster = parts.raft.consensus().cluster();
     let term = leadership.term;
     let leads = CoordinatorFrame::AnnounceLeader { cluster, leader: parts.id.node.clone(), term };
-    let voters = parts.view.announced_voters(term);
+    let voters = parts.view.voters.announced_in(term);
     let voting = voters.map(|voters| CoordinatorFrame::AnnounceVoters { cluster, term, voters });
     for frame in [Some(leads), voting].into_iter().flatten() {
         if let Err(error) = parts.transport.cast(node, Channel::Coordinator, &codec::pack(&frame)) {
@@ -471,7 +471,8 @@ impl StoreIds {
         let mut member_states = Vec::with_capacity(snapshot.members.len());
         for member in snapshot.servers() {
             let has_moved = parts.identity.is_of_other_side(member.id());
-            let reachable = *member.id() == parts.id || (parts.view.is_connected(member.id()) && !has_moved);
+            let reachable =
+                *member.id() == parts.id || (parts.view.peers.is_connected(member.id()) && !has_moved);
             if reachable && !self.0.contains_key(member.id()) {
                 let deadline = parts.clock.now() + STORE_ID_WITHIN;
                 if let Ok(store_id) = consensus.store_id_of(member.name(), deadline).await {

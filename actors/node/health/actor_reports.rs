@@ -16,10 +16,11 @@ use tumen_core::supervision::ProblemReport;
 
 use super::retained_report::RetainedReport;
 use crate::clock::Clock;
+use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::Hub;
+use crate::cluster::snapshots::Snapshots;
 use crate::maintenance_timer;
 use crate::names::Names;
-use crate::node::membership::cluster_view::ClusterView;
 use crate::overload::queue_budget::queued_size;
 use crate::partitions::router::Router;
 use crate::supervision::{ActorLimit, ActorTracker, LimitUse, LimitWatch, PauseWatch, Watchdog};
@@ -33,7 +34,8 @@ pub(crate) struct ActorProblems {
     pub(crate) id: NodeBoot,
     pub(crate) clock: Clock,
     pub(crate) hub: Hub,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) health: Health,
     pub(crate) actor_tracker: ActorTracker,
     pub(crate) threads: Option<ThreadMeter>,
     pub(crate) router: Router,
@@ -68,7 +70,7 @@ impl ActorProblems {
             if !own.kinds.is_empty() {
                 reports.insert(self.id.node.clone(), own);
             }
-            self.view.health.report_actors(reports);
+            self.health.report_actors(reports);
         }
     }
 
@@ -77,7 +79,7 @@ impl ActorProblems {
         retained: &RetainedReport<ProblemReport>,
     ) -> BTreeMap<NodeName, Arc<ProblemReport>> {
         let mut reports = BTreeMap::new();
-        let Some(snapshot) = self.view.snapshots.newest() else { return reports };
+        let Some(snapshot) = self.snapshots.newest() else { return reports };
         for (publisher, report) in retained.collect(|it| it.node != self.id.node && snapshot.names(it)) {
             reports.insert(publisher.node, Arc::new(report));
         }

@@ -14,10 +14,10 @@ use tumen_core::ids::NodeBoot;
 
 use super::retained_report::RetainedReport;
 use crate::calls::outcomes::CallOutcomes;
-use crate::cluster::health_monitor::Source;
+use crate::cluster::health_monitor::{Health, Source};
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::ConnectivityWatch;
 
 /// A report whose numbers change is published again after this many rounds.
 const REFRESH_ROUNDS: u32 = 6;
@@ -26,7 +26,8 @@ const REFRESH_ROUNDS: u32 = 6;
 pub(crate) struct CallReports {
     pub(crate) id: NodeBoot,
     pub(crate) hub: Hub,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) connectivity: ConnectivityWatch,
+    pub(crate) health: Health,
     pub(crate) counts: Arc<CallOutcomes>,
 }
 
@@ -42,9 +43,7 @@ impl CallReports {
         loop {
             let mut round = std::pin::pin!(maintenance_timer::pause(ROUND));
             loop {
-                self.view
-                    .health
-                    .report(Source::ignoring_figures("calls"), self.reason(own.as_ref(), &retained));
+                self.health.report(Source::ignoring_figures("calls"), self.reason(own.as_ref(), &retained));
                 tokio::select! {
                     biased;
                     () = &mut round => break,
@@ -73,7 +72,7 @@ impl CallReports {
 
     fn reason(&self, own: Option<&Failures>, retained: &RetainedReport<Failures>) -> Option<Reason> {
         // Ignore nodes without a session, which can't withdraw their reports.
-        let connectivity = self.view.connectivity.borrow().clone();
+        let connectivity = self.connectivity.current();
         let others = retained.collect(|it| it.node != self.id.node && connectivity.reached.contains(it));
         let reports: Vec<_> = others.chain(own.map(|own| (self.id.clone(), own.clone()))).collect();
 

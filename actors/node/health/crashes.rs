@@ -141,7 +141,7 @@ async fn follow(
         let write = crashes.update(|findings| findings.next_write(parts.clock.unix()));
         let has_work = write.is_some() || crashes.is_alert();
         if let Some((key, value)) = write
-            && parts.view.leader().is_some()
+            && parts.view.leader.current().is_some()
         {
             match parts.configuration.write(key.clone(), ExpectedVersion::Anything, value, WRITE_WITHIN).await
             {
@@ -176,7 +176,7 @@ struct Reports {
 
 impl Reports {
     fn refresh(&mut self, parts: &NodeParts) {
-        let leads = parts.view.leader().is_some_and(|leader| leader == parts.id.node);
+        let leads = parts.view.leader.current().is_some_and(|leader| leader == parts.id.node);
         let verdicts = leads.then(|| crashes_of(parts).verdicts());
         if verdicts.as_ref().map(Arc::as_ptr) == self.verdicts.as_ref().map(Arc::as_ptr) {
             return;

@@ -23,11 +23,11 @@ use tumen_core::sorting::CollectOrdered;
 use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::cluster::health_monitor::Source;
+use crate::cluster::health_monitor::{Health, Source};
 use crate::cluster::lease_keeper::Lease;
 use crate::cluster::pubsub::Hub;
 use crate::node::consensus::raft_node::CurrentRaftNode;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::{ClusterView, KnownVoters, PausedFailbacks};
 use crate::transport::Transport;
 
 /// The source of all reasons that follow from these reports.
@@ -37,7 +37,9 @@ pub(crate) const LINKS: Source = Source::new("links");
 pub(crate) struct LinkReports {
     id: NodeBoot,
     transport: Transport,
-    view: Arc<ClusterView>,
+    voters: KnownVoters,
+    paused_failbacks: PausedFailbacks,
+    health: Health,
     raft: Arc<CurrentRaftNode>,
     lease: Lease,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
@@ -60,7 +62,7 @@ impl LinkReports {
         id: NodeBoot,
         hub: &Hub,
         transport: Transport,
-        view: Arc<ClusterView>,
+        view: &ClusterView,
         raft: Arc<CurrentRaftNode>,
         lease: Lease,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
@@ -68,7 +70,9 @@ impl LinkReports {
         Self {
             id,
             transport,
-            view,
+            voters: view.voters.clone(),
+            paused_failbacks: view.paused_failbacks.clone(),
+            health: view.health.clone(),
             raft,
             lease,
             coordinator,
@@ -81,7 +85,7 @@ impl LinkReports {
 
     /// Exchanges the reports, and requests a health check if their sum has changed.
     pub(crate) fn refresh(&self, snapshot: &Snapshot) {
-        let own = self.view.paused_failbacks.borrow().clone();
+        let own = self.paused_failbacks.current();
         let paused = exchange(&self.failbacks, snapshot, own).into_iter().map(Reason::FailbackPaused);
         let mut reasons: Vec<Reason> =
             paused.chain(self.broken_links(snapshot)).chain(self.slow_voters(snapshot)).collect();
@@ -90,7 +94,7 @@ impl LinkReports {
         self.request_lease_for(&disks);
         reasons
             .extend(disks.into_iter().map(|SlowDisk { node, write_ms }| Reason::DiskSlow { node, write_ms }));
-        self.view.health.report(LINKS, reasons);
+        self.health.report(LINKS, reasons);
     }
 
     fn slow_disks(&self, snapshot: &Snapshot) -> Vec<SlowDisk> {
@@ -128,7 +132,7 @@ impl LinkReports {
         if disks.is_empty() {
             return;
         }
-        let voters = self.view.voters(&self.raft.consensus());
+        let voters = self.voters.current(&self.raft.consensus());
         let slow = || disks.iter().filter(|disk| voters.contains(&disk.node));
         let is_majority = 2 * slow().count() > voters.len();
 

@@ -147,9 +147,9 @@ impl PartitionReports {
             None => BTreeMap::new(),
         };
 
-        let connectivity = self.view.connectivity.borrow().clone();
+        let connectivity = self.view.connectivity.current();
         let lost = self.view.lost_partitions.current();
-        let leader = self.view.leader();
+        let leader = self.view.leader.current();
         let leader = match &snapshot {
             Some(snapshot) => connectivity.view(snapshot, &lost).leader(&self.id.node, leader),
             None => leader,

@@ -62,8 +62,9 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
         outage::check(&parts, &mut majority_watch, snapshot.as_deref(), cut_off);
 
         // A node without a snapshot never counts as partitioned, although its cluster may be serving nothing.
-        let is_leaderless =
-            snapshot.is_none() && parts.identity.is_connected_to_members() && parts.view.leader().is_none();
+        let is_leaderless = snapshot.is_none()
+            && parts.identity.is_connected_to_members()
+            && parts.view.leader.current().is_none();
         leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(|| parts.clock.now()));
         let is_stranded = leaderless_since.is_some_and(|at| parts.clock.now().since(at) >= STRANDED_AFTER);
         parts.view.health.report(Source::new("stranded"), is_stranded.then_some(Reason::NoLease));
@@ -72,11 +73,11 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
         let reached = sessions.chain([parts.id.clone()]).collect();
         let now = Connectivity { cut_off, reached };
 
-        let before = parts.view.connectivity.borrow().clone();
+        let before = parts.view.connectivity.current();
         if *before == now {
             continue;
         }
-        parts.view.connectivity.send_replace(Arc::new(now));
+        parts.view.connectivity.set(now);
         // While a member reaches a majority, a changed session must persist for a while before it counts for health.
         if cut_off || before.cut_off || !is_member {
             parts.view.health.request_check();
@@ -87,7 +88,7 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
 /// Returns true if this node receives newer snapshots without a lease: it is not a member, and has a session with the
 /// leader.
 fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
-    let leader = parts.view.leader();
+    let leader = parts.view.leader.current();
     let reaches = |leader| parts.transport.sessions().iter().any(|session| session.peer.node == leader);
     !snapshot.names(&parts.id) && leader.is_some_and(reaches)
 }

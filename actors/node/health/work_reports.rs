@@ -10,7 +10,6 @@
 //! before 0.1.14 report all their work on the topic `work`.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::ids::NodeBoot;
@@ -18,10 +17,11 @@ use tumen_core::supervision::{FailingWork, Sharing};
 
 use super::retained_report::RetainedReport;
 use crate::clock::Clock;
+use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::Hub;
 use crate::maintenance_timer;
 use crate::names::NameTable;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::ConnectivityWatch;
 use crate::supervision::{ActorTracker, KindUpdate};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -34,7 +34,8 @@ const UPDATES_MAX: usize = 128;
 pub(crate) struct WorkReports {
     pub(crate) id: NodeBoot,
     pub(crate) hub: Hub,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) connectivity: ConnectivityWatch,
+    pub(crate) health: Health,
     pub(crate) actor_tracker: ActorTracker,
     pub(crate) table: NameTable,
     pub(crate) clock: Clock,
@@ -51,7 +52,7 @@ impl WorkReports {
         let mut reached = BTreeSet::new();
         loop {
             maintenance_timer::pause(CHECK_EVERY).await;
-            let connectivity = self.view.connectivity.borrow().clone();
+            let connectivity = self.connectivity.current();
             let has_new_node = !connectivity.reached.is_subset(&reached);
             reached.clone_from(&connectivity.reached);
             // Ignore nodes without a session, which can't withdraw their reports.
@@ -81,7 +82,7 @@ impl WorkReports {
 
             let mut failing = FailingWork::merge(failing);
             FailingWork::remove_repetitions(&mut failing);
-            self.view.health.report_work(failing);
+            self.health.report_work(failing);
         }
     }
 }

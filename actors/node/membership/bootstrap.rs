@@ -197,7 +197,7 @@ async fn check_admitted(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
     let snapshot = parts.view.snapshots.newest();
     let is_member =
         snapshot.and_then(|snapshot| snapshot.member(node.node.as_str()).map(|it| *it.id() == node));
-    if is_member != Some(true) && parts.view.is_connected(&node) {
+    if is_member != Some(true) && parts.view.peers.is_connected(&node) {
         tracing::info!(%node, "node did not join, reconnecting");
         parts.transport.disconnect(&node);
     }

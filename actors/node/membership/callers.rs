@@ -48,7 +48,7 @@ pub(crate) fn accept_leader(parts: &Arc<Opaque<NodeParts>>, leader: &NodeBoot, c
         return true;
     };
 
-    if lease_guard.is_open() && ours.servers().any(|member| parts.view.is_connected(member.id())) {
+    if lease_guard.is_open() && ours.servers().any(|member| parts.view.peers.is_connected(member.id())) {
         // The leader announces itself again in the next session.
         parts.transport.disconnect(leader);
         return false;

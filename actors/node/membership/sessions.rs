@@ -87,7 +87,7 @@ pub(crate) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
             let Some(parts) = weak_parts.upgrade() else { return };
             let frame = codec::decode(&body, transport::CONTROL_LEN_MAX);
             if let Ok(CoordinatorFrame::AnnounceVoters { term, voters, .. }) = &frame {
-                parts.view.offer_voters(&session.peer.node, *term, voters);
+                parts.view.voters.offer(&session.peer.node, *term, voters);
             }
             if arbitration::ignores(&parts, &session.peer) {
                 return;
@@ -123,14 +123,14 @@ pub(crate) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
                 ) if parts.identity.is_of_other_cluster(&session.peer)
                     || cluster.is_some_and(|cluster| parts.identity.is_other_side(cluster)) => {}
                 Ok(CoordinatorFrame::AnnounceLeader { leader, term, .. }) => {
-                    parts.view.learn_leader(Some(&leader), term);
+                    parts.view.leader.learn(Some(&leader), term);
                     // A previous leader's last announcement may arrive after its successor's first one.
-                    if parts.view.leader_term() <= term {
+                    if parts.view.leader.term() <= term {
                         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader));
                     }
                 }
                 Ok(CoordinatorFrame::AnnounceVoters { term, voters, .. }) => {
-                    parts.view.learn_voters(term, voters);
+                    parts.view.voters.learn(term, voters);
                 }
                 Ok(CoordinatorFrame::AnnounceSide { side, receiver_may_serve }) => {
                     if parts.identity.each_side_serves() {
@@ -175,7 +175,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             parts.runtime.replication.cluster_kinds().handle_peer_up(&peer);
             parts.admission.handle_accepted();
             arbitration::handle_peer_up(parts);
-            parts.view.record_session(&node, true);
+            parts.view.peers.record_session(&node, true);
             parts.identity.record_peer_cluster(&node, peer.member_of.clone());
             parts.transport.remember(&node.node, &peer.info.address);
 
@@ -194,7 +194,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         }
         Session::SessionDown { peer, reason, .. } => {
             tracing::info!(node = %peer, %reason, "node disconnected");
-            parts.view.record_session(&peer, false);
+            parts.view.peers.record_session(&peer, false);
             parts.identity.record_peer_cluster(&peer, None);
             parts.sides.remove_peer(&peer);
             parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
@@ -232,7 +232,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             // Until a sidecar proxy listens, every dial from its pod fails as if nobody were there. An existing session
             // proves that outgoing connections work.
             let is_rejected = probe == transport::Probe::Refused;
-            let is_from_seed = parts.view.has_session() || parts.admission.dials_directly(&address);
+            let is_from_seed = parts.view.peers.has_session() || parts.admission.dials_directly(&address);
             parts.admission.handle_failed_dial(&address, is_rejected && is_from_seed);
             if is_rejected {
                 parts.admission.handle_vacant_address(&address);
@@ -276,7 +276,7 @@ async fn replace_crashed_leader(parts: Arc<Opaque<NodeParts>>, node: NodeBoot, a
         tokio::time::sleep(wait).await;
         wait *= 2;
         let leads = parts.raft.consensus().leadership().borrow().leader.as_ref() == Some(&node.node);
-        if !leads || parts.view.is_connected(&node) || wait > PROBE_AGAIN_MAX {
+        if !leads || parts.view.peers.is_connected(&node) || wait > PROBE_AGAIN_MAX {
             return;
         }
     }

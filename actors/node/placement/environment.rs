@@ -112,7 +112,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
     }
 
     fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>> {
-        self.parts.upgrade()?.view.announced_voters(term)
+        self.parts.upgrade()?.view.voters.announced_in(term)
     }
 
     fn exited_boot(&self) -> Option<Boot> {
@@ -150,7 +150,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
 
     fn report_failbacks(&self, paused: Vec<PausedFailback>) {
         if let Some(parts) = self.parts.upgrade() {
-            parts.view.paused_failbacks.send_replace(paused);
+            parts.view.paused_failbacks.set(paused);
         }
     }
 

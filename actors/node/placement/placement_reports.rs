@@ -27,10 +27,11 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
+use crate::cluster::snapshots::Snapshots;
 use crate::extension::InPlace;
 use crate::names::{NameTable, has_children_for_others};
 use crate::node::health::retained_report::RetainedReport;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::KnownLeader;
 use crate::partitions::WorkerTable;
 use crate::partitions::partition_manager::SnapshotProgress;
 use crate::supervision::{ActorTracker, Reported};
@@ -46,7 +47,8 @@ pub(crate) struct PlacementReports {
     pub(crate) id: NodeBoot,
     pub(crate) clock: Clock,
     pub(crate) hub: Hub,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) leader: KnownLeader,
     pub(crate) has_effects: bool,
     pub(crate) in_place: Arc<InPlace>,
     pub(crate) name_table: NameTable,
@@ -71,7 +73,7 @@ impl PlacementReports {
             tokio::select! {
                 biased;
                 Ok(()) = progress.changed() => {
-                    let snapshot = self.view.snapshots.newest();
+                    let snapshot = self.snapshots.newest();
                     let me = snapshot.as_ref().and_then(|it| it.member(self.id.node.as_str()));
                     let started = progress.borrow().started;
                     if me.is_some_and(|me| me.info.shows(Mark::StartsCanFail)) {
@@ -79,8 +81,8 @@ impl PlacementReports {
                     }
                 }
                 Some(_) = reports.recv() => {
-                    let Some(snapshot) = self.view.snapshots.newest() else { continue };
-                    if self.view.leader().as_ref() == Some(&self.id.node)
+                    let Some(snapshot) = self.snapshots.newest() else { continue };
+                    if self.leader.current().as_ref() == Some(&self.id.node)
                         && let Some(newest) = retained.collect(|it| snapshot.names(it)).map(|(_, it)| it).max()
                     {
                         self.coordinator.cast(AssignmentCoordinatorMsg::Started(newest));
@@ -99,7 +101,7 @@ impl PlacementReports {
         let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
-            let Some(snapshot) = self.view.snapshots.newest() else { continue };
+            let Some(snapshot) = self.snapshots.newest() else { continue };
             starts.refresh(self, &snapshot);
             let is_new = checked.replace(snapshot.hash) != Some(snapshot.hash);
             if is_new {
@@ -128,7 +130,7 @@ impl PlacementReports {
     /// earlier removal would interrupt both.
     fn report_moved_children(&self, snapshot: &Snapshot, in_place: &RetainedReport<bool>, is_new: bool) {
         // The check scans all names, so only the leader makes it.
-        let is_leader = self.view.leader().as_ref() == Some(&self.id.node);
+        let is_leader = self.leader.current().as_ref() == Some(&self.id.node);
         let leaving =
             || snapshot.members.iter().filter(|member| is_leader && member.status == Status::Leaving);
         if is_new || leaving().next().is_some() {

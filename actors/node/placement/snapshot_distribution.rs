@@ -66,13 +66,13 @@ fn accept_snapshot(parts: &Arc<Opaque<NodeParts>>, snapshot: Arc<Snapshot>) {
 /// Pulls the newest snapshot from the leader or another node. Does nothing if a pull for this version or a newer one is
 /// in progress.
 pub(crate) fn catch_up(parts: &Arc<Opaque<NodeParts>>, version: Version) {
-    if version > parts.view.applied_version(&parts.id) && parts.view.begin_pull(version) {
+    if version > parts.view.applied_version(&parts.id) && parts.view.pull.begin(version) {
         parts.lifecycle.spawn(pull_snapshot(Arc::clone(parts), version));
     }
 }
 
 async fn pull_snapshot(parts: Arc<Opaque<NodeParts>>, version: Version) {
-    let leader = parts.view.leader();
+    let leader = parts.view.leader.current();
     let others = parts.transport.sessions().into_iter().map(|session| session.peer.node);
     for node in leader.into_iter().chain(others).filter(|node| *node != parts.id.node) {
         let deadline = tokio::time::Instant::now() + PULL_WITHIN;
@@ -86,7 +86,7 @@ async fn pull_snapshot(parts: Arc<Opaque<NodeParts>>, version: Version) {
             break;
         }
     }
-    parts.view.end_pull();
+    parts.view.pull.end();
 }
 
 /// Handles the leaders' announcements.
@@ -139,10 +139,10 @@ pub(crate) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshot
         }
         if snapshot.names(&parts.id) {
             parts.identity.end_move();
-            parts.view.learn_voters_of(&snapshot);
+            parts.view.voters.learn_from(&snapshot);
         }
-        if parts.view.leader().is_none() {
-            parts.view.learn_leader(Some(&snapshot.leader), snapshot.term);
+        if parts.view.leader.current().is_none() {
+            parts.view.leader.learn(Some(&snapshot.leader), snapshot.term);
         }
 
         tracing::info!(

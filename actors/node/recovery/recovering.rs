@@ -243,7 +243,7 @@ pub(crate) async fn begin_generation(
         Some(claim) => Arc::new(lost_majority::predecessor_of(claim.holder, &survey.plan)),
         None => Arc::clone(&survey.plan),
     };
-    let term = Term(term.max(previous.term).max(parts.view.leader_term()).0 + LEAP);
+    let term = Term(term.max(previous.term).max(parts.view.leader.term()).0 + LEAP);
     let random = claim.map_or_else(clock::random_u64, |claim| claim.holder.generation.0);
     let now = claim.map_or_else(|| parts.clock.unix(), |claim| claim.time);
 

@@ -15,8 +15,9 @@ use tumen_core::sorting::{CollectOrdered, SharedSort};
 
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::cluster::health_monitor::Source;
+use crate::cluster::health_monitor::{Health, Source};
 use crate::cluster::pubsub::Hub;
+use crate::cluster::snapshots::Snapshots;
 use crate::extension::Extension;
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
@@ -39,7 +40,8 @@ const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Exchanges the reports about capacity.
 pub(crate) struct CapacityReports {
-    view: Arc<ClusterView>,
+    snapshots: Snapshots,
+    health: Health,
     replication: Replication,
     extension: Option<Arc<dyn Extension>>,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
@@ -59,14 +61,22 @@ struct Applied {
 impl CapacityReports {
     pub(crate) fn new(
         hub: &Hub,
-        view: Arc<ClusterView>,
+        view: &ClusterView,
         replication: Replication,
         extension: Option<Arc<dyn Extension>>,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
     ) -> Self {
         let shortages = RetainedReport::with_len_max(hub, "capacity", REPORTS_LEN_MAX);
         let tables = RetainedReport::with_len_max(hub, "capacity-tables", TABLES_LEN_MAX);
-        Self { view, replication, extension, coordinator, shortages, tables }
+        Self {
+            snapshots: view.snapshots.clone(),
+            health: view.health.clone(),
+            replication,
+            extension,
+            coordinator,
+            shortages,
+            tables,
+        }
     }
 
     /// Measures until the node stops.
@@ -114,7 +124,7 @@ impl CapacityReports {
     fn pass_on_memory_limit(&self, usage: &Usage) {
         let Some(extension) = &self.extension else { return };
         let Some(memory) = usage.budgets.iter().find(|it| it.resource == Resource::Memory) else { return };
-        let Some(snapshot) = self.view.snapshots.newest() else { return };
+        let Some(snapshot) = self.snapshots.newest() else { return };
         let replicas = snapshot.users().spec.replication.min(snapshot.servers().count() as u32);
         extension.handle_memory_limit(memory.limit, replicas);
     }
@@ -125,7 +135,7 @@ impl CapacityReports {
         let mut applied = None::<Applied>;
         loop {
             maintenance_timer::pause(CHECK_EVERY).await;
-            let Some(snapshot) = self.view.snapshots.newest() else { continue };
+            let Some(snapshot) = self.snapshots.newest() else { continue };
             let reports = self.collect_reports(&snapshot);
             if reports.is_empty() && applied.as_ref().is_none_or(|it| it.reports.is_empty()) {
                 continue;
@@ -157,7 +167,7 @@ impl CapacityReports {
         replication.capacity().write_gate().set_limits(limits);
         replication.stalled_disks().set_left_out(left_out);
         self.coordinator.cast(AssignmentCoordinatorMsg::FullNodes(avoided));
-        self.view.health.report(Source::ignoring_figures("shortages"), reasons);
+        self.health.report(Source::ignoring_figures("shortages"), reasons);
     }
 
     /// Publishes the sizes of this node's largest tables while it is full, so that the primaries see which ones would shrink.

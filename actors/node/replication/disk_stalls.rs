@@ -18,13 +18,14 @@ use tumen_core::sorting::CollectOrdered;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::cluster::health_monitor::Source;
+use crate::cluster::health_monitor::{Health, Source};
 use crate::cluster::pubsub::Hub;
+use crate::cluster::snapshots::Snapshots;
 use crate::maintenance_timer;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::lifecycle::Lifecycle;
-use crate::node::membership::cluster_view::ClusterView;
+use crate::node::membership::cluster_view::{KnownLeader, KnownVoters};
 use crate::replication::Replication;
 use crate::transport::Transport;
 
@@ -42,7 +43,10 @@ pub(crate) struct DiskStalls {
     pub(crate) hub: Hub,
     pub(crate) transport: Transport,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) leader: KnownLeader,
+    pub(crate) voters: KnownVoters,
+    pub(crate) health: Health,
     pub(crate) raft: Arc<CurrentRaftNode>,
     pub(crate) replication: Replication,
     pub(crate) coordinator: ActorPort<AssignmentCoordinatorMsg>,
@@ -81,9 +85,9 @@ impl DiskStalls {
                 continue;
             }
 
-            let snapshot = self.view.snapshots.newest();
-            let voters = self.view.voters(&self.raft.consensus());
-            self.view.health.report(Source::new("disks"), disks.reasons(snapshot.as_deref(), &voters));
+            let snapshot = self.snapshots.newest();
+            let voters = self.voters.current(&self.raft.consensus());
+            self.health.report(Source::new("disks"), disks.reasons(snapshot.as_deref(), &voters));
 
             let Some(nodes) = disks.nodes_to_avoid(&voters) else { continue };
             if own == Some(Stall::Hung) && self.clock.now() >= next_transfer {
@@ -123,7 +127,7 @@ impl DiskStalls {
         own: Option<Stall>,
     ) -> BTreeMap<NodeName, Stall> {
         let mut reports = own.map(|stall| (self.id.node.clone(), stall)).into_iter().collect_map();
-        let Some(snapshot) = self.view.snapshots.newest() else { return reports };
+        let Some(snapshot) = self.snapshots.newest() else { return reports };
         for (publisher, stall) in retained.collect(|it| *it != self.id && snapshot.names(it)) {
             reports.insert(publisher.node, stall);
         }
@@ -134,7 +138,7 @@ impl DiskStalls {
     async fn transfer_leadership(self: Arc<Self>, successors: Vec<NodeName>) {
         let consensus = self.raft.consensus();
         let is_leader = consensus.leadership().borrow().is_leader;
-        if !is_leader || self.view.leader().is_some_and(|leader| leader != self.id.node) {
+        if !is_leader || self.leader.current().is_some_and(|leader| leader != self.id.node) {
             return;
         }
         let sessions = self.transport.sessions();

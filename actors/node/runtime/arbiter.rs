@@ -1,7 +1,6 @@
 //! What readiness, metrics, the doctor and the caller of a stop learn about the arbiter and its copy.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -30,7 +29,7 @@ impl Runtime {
     pub fn arbiter_outage(&self) -> Option<String> {
         let parts = &self.parts;
         let Some(failure) = parts.arbitration.as_ref()?.failure() else {
-            let is_lasting = is_paused(parts) && parts.view.connectivity.borrow().cut_off;
+            let is_lasting = is_paused(parts) && parts.view.connectivity.is_cut_off();
             return is_lasting.then(|| PAUSED.to_owned());
         };
 
@@ -38,7 +37,7 @@ impl Runtime {
             "this node has not joined its cluster"
         } else if is_paused(parts) {
             "this node runs no actors until the arbiter works again"
-        } else if parts.view.outage.lacks_majority.load(Ordering::Relaxed) {
+        } else if parts.view.outage.lacks_majority() {
             "this node reaches no majority of the voters either"
         } else if parts.identity.info.is_caller() {
             "members run no actors without the arbiter"
@@ -56,7 +55,7 @@ impl Runtime {
 
         let replication = &parts.runtime.replication;
         is_paused(parts)
-            && !parts.view.outage.is_deserted.load(Ordering::Relaxed)
+            && !parts.view.outage.is_deserted()
             && arbitration.has_written()
             && arbitration.was_held_by(Lineage::from(&*snapshot))
             && replication.replicas().unreadable().is_empty()

@@ -85,6 +85,6 @@ impl Runtime {
 
     /// Also checks the lease guard, which notices a new lease sooner than the periodic check does.
     fn is_isolated(&self) -> bool {
-        !self.lease_guard().is_open() && self.parts.view.connectivity.borrow().cut_off
+        !self.lease_guard().is_open() && self.parts.view.connectivity.is_cut_off()
     }
 }

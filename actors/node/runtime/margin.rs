@@ -29,7 +29,7 @@ impl Runtime {
 
         let peers = parts.transport.sessions().into_iter().map(|session| session.peer);
         let reached = peers.chain([parts.id.clone()]).collect_set();
-        let lagging = parts.view.lagging.lock().clone();
+        let lagging = parts.view.lagging.current();
         let view = self.configuration().view();
 
         let mut broken_links = BTreeSet::new();

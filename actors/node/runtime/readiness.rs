@@ -228,7 +228,7 @@ impl Runtime {
         }
 
         let consensus = self.parts.raft.consensus();
-        let voting = self.parts.view.voters(&consensus);
+        let voting = self.parts.view.voters.current(&consensus);
         let up = || snapshot.servers().filter(|member| member.status == Status::Up);
         let needed = voters::voter_count(up().count());
         if voters::voter_count(members) < members {

@@ -47,11 +47,11 @@ fn lenders_of_member(
         return Vec::new();
     }
 
-    let leader = parts.view.leader();
+    let leader = parts.view.leader.current();
     let mut lenders = Vec::new();
     for member in &snapshot.members {
         let is_asked = left < window / 2 || leader.as_ref() == Some(member.name());
-        if is_asked && member.info.shows(Mark::Arbiter) && parts.view.is_connected(member.id()) {
+        if is_asked && member.info.shows(Mark::Arbiter) && parts.view.peers.is_connected(member.id()) {
             lenders.push((member.name().clone(), lineage));
         }
     }

@@ -29,7 +29,7 @@ impl LostVotes {
     fn are_replaced(&self, parts: &NodeParts, snapshot: &Snapshot) -> bool {
         let consensus = parts.raft.consensus();
         let metrics = consensus.metrics().borrow().clone();
-        let lacks_own_vote = parts.view.voters(&consensus).contains(&parts.id.node)
+        let lacks_own_vote = parts.view.voters.current(&consensus).contains(&parts.id.node)
             && !metrics.voters.contains_key(&consensus.store_id());
         let mut lost = self.0.lock();
         lost.retain(|store_id, _| metrics.voters.contains_key(store_id));
@@ -40,7 +40,7 @@ impl LostVotes {
 
 pub(super) fn of(parts: &NodeParts, lost_votes: &LostVotes) -> Presence {
     let Some(snapshot) = parts.view.snapshots.newest() else { return Presence::Missing };
-    let voters = parts.view.voters(&parts.raft.consensus());
+    let voters = parts.view.voters.current(&parts.raft.consensus());
     let sessions = parts.transport.sessions();
     let is_connected =
         |node: &NodeName| *node == parts.id.node || sessions.iter().any(|it| it.peer.node == *node);
@@ -48,7 +48,7 @@ pub(super) fn of(parts: &NodeParts, lost_votes: &LostVotes) -> Presence {
         return Presence::Missing;
     }
     let is_whole = parts.runtime.lease_guard.is_open()
-        && snapshot.members.iter().all(|it| *it.id() == parts.id || parts.view.is_connected(it.id()))
+        && snapshot.members.iter().all(|it| *it.id() == parts.id || parts.view.peers.is_connected(it.id()))
         && voters.iter().all(|it| snapshot.member(it.as_str()).is_some())
         && lost_votes.are_replaced(parts, &snapshot)
         && are_replicas_in_sync(parts);

@@ -56,7 +56,7 @@ impl PartitionReports {
                     reports.insert(publisher, lagging.into_iter().collect());
                 }
             }
-            self.view.lagging.lock().clone_from(&reports);
+            self.view.lagging.set(&reports);
             coordinator.cast(AssignmentCoordinatorMsg::Lagging(reports));
             if matches!(maintenance_timer::timeout(REPEAT_EVERY, changes.recv()).await, Some(None)) {
                 return;

@@ -100,7 +100,7 @@ async fn wait_for_hooks(parts: &NodeParts) -> bool {
         let Some(snapshot) = parts.view.snapshots.newest() else { return false };
         let mut questions = Vec::new();
         for member in snapshot.servers() {
-            if *member.id() == parts.id || !parts.view.is_connected(member.id()) {
+            if *member.id() == parts.id || !parts.view.peers.is_connected(member.id()) {
                 continue;
             }
             // A node without this mark can't respond to the question, and its next renewal invalidates the copy.
