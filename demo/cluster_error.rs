@@ -7,16 +7,36 @@ use tumen_core::ids::NameError;
 pub enum ClusterError {
     /// No complete response arrived.
     #[error("{url}: {why}")]
-    Request { url: String, why: ureq::Error },
+    Request {
+        /// The address of the request.
+        url: String,
+        /// The cause.
+        why: ureq::Error,
+    },
     /// The node responded with an error.
     #[error("{url}: {message}")]
-    Response { url: String, message: String },
+    Response {
+        /// The address of the request.
+        url: String,
+        /// The node's error.
+        message: String,
+    },
     /// The response is not the expected JSON.
     #[error("{url}: {why}")]
-    Json { url: String, why: serde_json::Error },
+    Json {
+        /// The address of the request.
+        url: String,
+        /// The cause.
+        why: serde_json::Error,
+    },
     /// A snapshot contains an invalid node name.
     #[error("{name:?}: {why}")]
-    NodeName { name: String, why: NameError },
+    NodeName {
+        /// The invalid name.
+        name: String,
+        /// The cause.
+        why: NameError,
+    },
     /// The cluster is not in the expected state.
     #[error("{0}")]
     State(String),

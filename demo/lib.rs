@@ -83,22 +83,46 @@ pub struct Options {
 pub enum DemoError {
     /// The directory for the nodes' logs cannot be created.
     #[error("cannot store the nodes' logs in {}: {why}", path.display())]
-    Logs { path: PathBuf, why: io::Error },
+    Logs {
+        /// The directory.
+        path: PathBuf,
+        /// The cause.
+        why: io::Error,
+    },
     /// No free ports were found.
     #[error("no free ports on this machine: {0}")]
     Ports(io::Error),
     /// A process could not be started.
     #[error("cannot start {node}: {why}")]
-    Spawn { node: String, why: io::Error },
+    Spawn {
+        /// The node's name.
+        node: String,
+        /// The cause.
+        why: io::Error,
+    },
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] io::Error),
     /// A node exited unexpectedly.
     #[error("{node} ended by itself ({status}); its last log lines:\n{tail}")]
-    Ended { node: String, status: ExitStatus, tail: String },
+    Ended {
+        /// The node's name.
+        node: String,
+        /// How its process exited.
+        status: ExitStatus,
+        /// The last lines of its log.
+        tail: String,
+    },
     /// A step timed out.
     #[error("timeout after {within:?} while waiting until {what}; last result: {missing}")]
-    Timeout { what: &'static str, within: Duration, missing: String },
+    Timeout {
+        /// The condition that the step waited for.
+        what: &'static str,
+        /// The time that the step had.
+        within: Duration,
+        /// The result of the last check.
+        missing: String,
+    },
     /// A request to a node failed, or its response is invalid.
     #[error("unexpected result: {0}")]
     Cluster(#[from] ClusterError),

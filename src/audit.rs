@@ -13,12 +13,14 @@
 
 use std::cell::RefCell;
 
+#[cfg(feature = "http")]
 use serde_json::Value;
 use tumen_core::NodeName;
 
 use crate::error::Result;
 
 /// Fields of an order that are written. Other fields may contain private data, such as the arguments of a child.
+#[cfg(feature = "http")]
 const FIELDS: [&str; 10] = [
     "count",
     "filter",
@@ -58,6 +60,7 @@ pub(crate) fn record_program_call<T>(node: &NodeName, what: &str, result: &Resul
 }
 
 /// Carries out a request. Returns its result and the description of the order in its body.
+#[cfg(feature = "http")]
 pub(crate) async fn capture_description<T>(work: impl Future<Output = T>) -> (T, String) {
     REQUEST
         .scope(RefCell::default(), async {
@@ -68,6 +71,7 @@ pub(crate) async fn capture_description<T>(work: impl Future<Output = T>) -> (T,
 }
 
 /// Records the fields of an order's body that may be written.
+#[cfg(feature = "http")]
 pub(crate) fn record_body(body: &[u8]) {
     let Ok(Value::Object(fields)) = serde_json::from_slice(body) else { return };
     let logged = fields.iter().filter(|(name, _)| FIELDS.contains(&&***name));

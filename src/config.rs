@@ -62,6 +62,7 @@ pub(crate) use data_location::{Program, path_in_variable};
 #[doc(hidden)]
 pub use generated_secret::GeneratedSecret;
 pub use layer::{Layer, Source};
+#[cfg(feature = "http")]
 pub(crate) use rules::cluster_value;
 pub use setting::Setting;
 pub use size::Size;
@@ -606,6 +607,7 @@ impl Config {
     }
 
     /// True if the HTTP interface serves only probes without TLS.
+    #[cfg(feature = "http")]
     pub(crate) fn requires_https(&self) -> bool {
         self.tls_cert_file.is_some()
             && self.tls_mode == TlsMode::Require

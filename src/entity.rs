@@ -54,7 +54,9 @@ pub(crate) mod entity_ref;
 mod listing;
 mod sending;
 
+#[cfg(feature = "http")]
 pub(crate) use crate::node::entities::entity_events::Watched;
+#[cfg(feature = "http")]
 pub(crate) use address::check_understood;
 pub(crate) use context::EntityContext;
 pub use effects::CancelledEffects;
@@ -65,6 +67,7 @@ pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;
 pub use listing::Entities;
 pub use methods::EntityMethods;
+#[cfg(feature = "http")]
 pub(crate) use schedules::name_of as schedule_name;
 pub use sending::{MessageFor, Returned};
 pub(crate) use traits::Entity;

@@ -91,6 +91,7 @@ impl Error {
     }
 
     /// True if an application's handler has rejected its message, so that another try would be useless.
+    #[cfg(any(feature = "entities", feature = "http"))]
     pub(crate) fn is_rejection(&self) -> bool {
         let is_rejected = match self {
             Self::Handler(handler) => matches!(handler.error, request::CallError::Rejected(_)),

@@ -65,9 +65,11 @@ pub(crate) mod variants;
 pub use crate::index_values::{IndexPart, IndexValue, IndexValues};
 pub use admin::{FailedEntity, IndexCheck, IndexStatus};
 pub use asking::REPLIES_LEN_MAX;
+#[cfg(feature = "http")]
 pub(crate) use asking::{EncodedQuery, FoundRow, Replies};
 pub use cursor::Cursor;
 pub use declaration::{Index, Values};
+#[cfg(feature = "http")]
 pub(crate) use json::JsonLookup;
 pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};
 pub use matching::{Equals, Match, Prefix};

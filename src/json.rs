@@ -16,6 +16,7 @@ use tumen_core::Kind;
 use tumen_core::encoding::{self, Encoding};
 
 use self::schema::Schema;
+#[cfg(feature = "http")]
 pub(crate) use self::text::{compact, embedded};
 #[cfg(feature = "entities")]
 use crate::collections::entity_copy::EntityCopy;
@@ -52,6 +53,10 @@ pub(crate) enum JsonError {
 
 /// The application's part of the HTTP API.
 #[derive(Default)]
+#[cfg_attr(
+    not(any(feature = "entities", feature = "http")),
+    expect(dead_code, reason = "only entities have states and events")
+)]
 pub(crate) struct JsonInterface {
     pub(crate) routes: Vec<JsonRoute>,
     /// By kind of entity.
@@ -61,6 +66,10 @@ pub(crate) struct JsonInterface {
 }
 
 /// The events of a kind of entity that clients can watch.
+#[cfg_attr(
+    not(all(feature = "entities", feature = "http")),
+    expect(dead_code, reason = "only the routes for entities read it")
+)]
 pub(crate) struct JsonEvents {
     /// Converts a stored event into JSON.
     pub(crate) write: fn(&[u8]) -> Result<String, JsonError>,
@@ -69,6 +78,7 @@ pub(crate) struct JsonEvents {
 }
 
 impl JsonEvents {
+    #[cfg(feature = "entities")]
     pub(crate) fn of<T: Serialize + DeserializeOwned>(write: fn(&[u8]) -> Result<String, JsonError>) -> Self {
         Self { write, schema: || schema::of::<T>().json }
     }
@@ -78,12 +88,17 @@ impl JsonEvents {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Receiver {
     Worker,
+    #[cfg_attr(
+        not(any(feature = "entities", feature = "http")),
+        expect(dead_code, reason = "only entities have such routes")
+    )]
     EntityHandler,
     EntityQuery,
     Child,
 }
 
 /// A message type that clients can send as JSON.
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "`#[http]` compiles in every build"))]
 pub(crate) struct JsonRoute {
     pub(crate) receiver: Receiver,
     pub(crate) kind: &'static str,
@@ -110,6 +125,7 @@ pub(crate) struct JsonRoute {
 
 /// The description of a route whose message is a method.
 #[derive(Default)]
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "`#[http]` compiles in every build"))]
 pub(crate) struct RouteDocs {
     /// The method's doc comment.
     pub(crate) text: &'static str,
@@ -146,11 +162,13 @@ impl JsonRoute {
     }
 
     /// Converts the JSON of a message into an encoding.
+    #[cfg(feature = "http")]
     pub(crate) fn read_message(&self, json: &str, encoding: Encoding) -> Result<Bytes, JsonError> {
         (self.read_message)(json, &self.schemas[0], encoding)
     }
 
     /// JSON Schemas of the message and of its reply.
+    #[cfg(feature = "http")]
     pub(crate) fn schemas(&self) -> [&Value; 2] {
         self.schemas.each_ref().map(|schema| &schema.json)
     }
@@ -171,6 +189,7 @@ impl JsonRoute {
 
 impl JsonInterface {
     /// Returns the routes of the queries of a kind of entity.
+    #[cfg(all(feature = "entities", feature = "http"))]
     pub(crate) fn queries_of(&self, kind: &str) -> Vec<&JsonRoute> {
         self.routes
             .iter()

@@ -126,6 +126,7 @@ mod migrations;
 pub mod partitions;
 pub mod prelude;
 mod replies;
+#[cfg_attr(not(feature = "http"), expect(unreachable_pub, reason = "the HTTP interface exports these types"))]
 mod reports;
 pub mod shards;
 mod stored_state;

@@ -226,6 +226,7 @@ pub(crate) fn store<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes,
 }
 
 /// Returns the bytes that `write` appends to an empty buffer. It doesn't check their length.
+#[cfg(feature = "entities")]
 pub(crate) fn named_body(write: WriteNamed<'_>) -> Result<Bytes, encoding::Error> {
     write_in_buffer(write)
 }

@@ -73,6 +73,7 @@ pub use hosted::{HostedActor, RemoteRef};
 pub use saved::SavedState;
 pub(crate) use schedules::{Schedule, ScheduledRun};
 pub(crate) use spec::ChildSpec;
+#[cfg(feature = "http")]
 pub(crate) use tree::tree_error;
 /// The reason why a name could not be claimed, or a child could not be started. Used in
 /// [`Error::Name`](crate::Error::Name).

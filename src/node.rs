@@ -47,43 +47,60 @@ pub(crate) mod hand_written;
 pub use crate::builder::Settings;
 pub use api::subscriptions::News;
 pub(crate) use application::{Application, NodeCell, OwnNode};
-pub(crate) use backup::worker_state::Backups;
 pub(crate) use children::name_client::KnownChild;
 #[cfg(feature = "entities")]
 pub(crate) use deploys::changed_methods::call_instead;
+#[cfg(feature = "http")]
 pub(crate) use deploys::readiness::Probe;
 pub(crate) use hand_written::casts::cast_by_route;
 pub(crate) use handle::HttpRouters;
 pub(crate) use handle::Node;
+#[cfg(feature = "http")]
 pub(crate) use health::events::NotStored;
 /// Supervisor that a node can be started under. See [`Builder::under`](crate::Builder::under).
 #[doc(no_inline)]
 pub use ractor::ActorCell;
 pub(crate) use security::secrets::Secrets;
 pub use topics::subscription::Subscription;
+#[cfg(feature = "http")]
 pub(crate) use topics::topic::PublishScope;
 pub(crate) use workers::calls::{
     EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply,
 };
 pub(crate) use workers::cast_backpressure::wait_for_room;
 pub(crate) use workers::local::{LocalMessage, LocalWay, PreparedLocal, call_local, read_local};
-pub(crate) use workers::message_names::{MessageSender, Payload, is_unknown_type, with_message_name};
+pub(crate) use workers::message_names::MessageSender;
+#[cfg(feature = "entities")]
+pub(crate) use workers::message_names::is_unknown_type;
+#[cfg(any(feature = "entities", feature = "http"))]
+pub(crate) use workers::message_names::{Payload, with_message_name};
 pub(crate) use workers::partition_client::PartitionClient;
 
 pub(crate) use self::assembly::Ingredients;
+#[cfg(feature = "http")]
 pub(crate) use self::server::Server;
 pub(crate) use api::admin::Admin;
-#[cfg(feature = "entities")]
+#[cfg(all(feature = "entities", feature = "http"))]
 pub(crate) use api::message_check::MessageCheck;
 pub(crate) use api::name_events::Down;
 pub(crate) use api::names::ChildCounts;
+#[cfg(feature = "http")]
 pub(crate) use api::replicas::ReplicaComparison;
+#[cfg(feature = "http")]
 pub(crate) use api::settings::{LeaseReason, LeaseStatus, UpgradeOutcome};
-pub(crate) use children::name_client::{ChildInfo, Registration};
+pub(crate) use children::name_client::ChildInfo;
+#[cfg(feature = "http")]
+pub(crate) use children::name_client::Registration;
+#[cfg(feature = "http")]
 pub(crate) use configuration::cluster_wide::{ConfigEvent, ConfigValue};
 pub(crate) use hand_written::calls::ReplicaRead;
-pub(crate) use health::cluster_event::{ClusterEvent, EventKind, PartitionRef, Rejoined};
-#[cfg(feature = "entities")]
+pub(crate) use health::cluster_event::ClusterEvent;
+#[cfg(feature = "http")]
+pub(crate) use health::cluster_event::EventKind;
+#[cfg(all(feature = "entities", feature = "http"))]
 pub(crate) use messages::client::{MessageBacklog, UndeliveredMessage};
+#[cfg(feature = "http")]
 pub(crate) use workers::calls::WithPosition;
-pub(crate) use workers::partition::{Partition, PartitionStats};
+pub(crate) use workers::partition::Partition;
+#[cfg(feature = "http")]
+pub(crate) use workers::partition::PartitionStats;

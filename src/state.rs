@@ -10,12 +10,15 @@
 //! workers.
 
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "http")]
 use tumen_core::GroupId;
 use tumen_core::cluster::membership::local_view::LocalView;
 use tumen_core::cluster::placement::snapshot::Mode;
 
 use crate::error::{Error, Result};
-use crate::node::{Admin, Node, Partition};
+#[cfg(feature = "http")]
+use crate::node::Node;
+use crate::node::{Admin, Partition};
 
 mod kv_data;
 mod kv_entry;
@@ -251,6 +254,7 @@ impl Admin<'_> {
 }
 
 /// Finds a partition of the users' group by its name.
+#[cfg(feature = "http")]
 pub(crate) fn user_partition(node: &Node, name: &str) -> Result<Partition> {
     let partition = node.admin().partition(name)?;
     debug_assert!(partition.id.group == GroupId::Users, "only users' partitions have names here");

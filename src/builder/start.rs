@@ -28,7 +28,7 @@ use super::settings::{
 use crate::config::{Address, Config, Program};
 use crate::error::{ChildError, Error, Result};
 use crate::names::task_child::DeclaredTasks;
-use crate::node::backup::worker_state;
+use crate::node::backup::kinds::replicated_kinds;
 use crate::node::children::{declarations, declared_starts};
 use crate::node::optional::HttpDiscovery;
 use crate::node::workers::message_names::MessageNames;
@@ -162,7 +162,7 @@ async fn start_node(
     settings.removed_kinds = application.removed_kinds;
     settings.extension = extension;
 
-    let replicated_kinds = worker_state::replicated_kinds(&kinds);
+    let replicated_kinds = replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await.map_err(|err| with_advice(&config, err))?;
     default_dir::record(&config, &start);
     let actor_tracker = runtime.lease_guard().actor_tracker();

@@ -1,7 +1,9 @@
 //! An entity with the items of its collections.
 
 use tumen_core::entities::EntityRecord;
+#[cfg(feature = "http")]
 use tumen_core::entities::watches::events;
+#[cfg(feature = "http")]
 use tumen_core::entities::watches::events::{EventId, StoredEvent};
 
 use super::binding::CopiedItems;
@@ -14,6 +16,7 @@ pub(crate) struct EntityCopy {
 
 impl EntityCopy {
     /// Id of the last event whose change the copy contains.
+    #[cfg(feature = "http")]
     pub(crate) fn last_event(&self) -> EventId {
         let last = events::collection_of(&self.record).and_then(|id| self.items.get(&id)?.last());
         last.and_then(StoredEvent::of).map_or(EventId::START, |event| event.id)

@@ -15,6 +15,7 @@ pub(crate) const NAME: &str = "lease";
 const AUTOMATIC: &str = "auto";
 
 /// Parses a value of `tumen cluster set lease`. `None` means automatic.
+#[cfg(feature = "http")]
 pub(crate) fn parse(value: &str) -> Result<Option<Duration>, InvalidSetting> {
     if is_automatic(value) {
         return Ok(None);

@@ -18,6 +18,7 @@ use super::{
     Address, Config, ConfigErrors, Http, Layer, Listen, Origin, Origins, Partial, Problem, SETTINGS, Secret,
     Seed, Setting, Source, Value, Warning, log_filter, path, secret_file,
 };
+#[cfg(feature = "http")]
 use crate::text::cleaned;
 
 /// Difference between the cluster port and the HTTP port if only the HTTP port is configured.
@@ -585,6 +586,7 @@ impl Validator {
 }
 
 /// Returns a value of `tumen cluster set` in the spelling that a node's flag would give it.
+#[cfg(feature = "http")]
 pub(crate) fn cluster_value(name: &str, text: &str) -> String {
     let text = cleaned(text);
     match name {

@@ -133,6 +133,7 @@ impl Error {
     }
 
     /// True if the request ran before, and a deletion has erased its reply.
+    #[cfg(feature = "http")]
     pub(crate) fn is_reply_erased(&self) -> bool {
         matches!(self, Self::Call(PublicCallError::WorkerFailed(text)) if text.failure().cause == Cause::ReplyErased)
     }

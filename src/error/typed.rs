@@ -54,6 +54,7 @@ impl TypedError {
         serde_json::from_str(self.json()).ok()
     }
 
+    #[cfg(feature = "http")]
     pub(crate) fn raw_value(&self) -> &RawValue {
         &self.value
     }

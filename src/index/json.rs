@@ -1,13 +1,22 @@
 //! Lookups by the names of a kind and an index. They take values as texts, and return them as JSON.
 
+#[cfg(feature = "http")]
 use serde_json::Value;
+#[cfg(feature = "http")]
 use tumen_core::entities::indexes::requests::RowRange;
 
+use super::IndexInfo;
+#[cfg(feature = "http")]
 use super::matching::{beginning_with, extended, prefix_rows};
-use super::{IndexInfo, Lookup, PartType};
+#[cfg(feature = "http")]
+use super::{Lookup, PartType};
+#[cfg(feature = "http")]
 use crate::error::{Error, Result};
+#[cfg(feature = "http")]
 use crate::index_values::ORDERED;
+#[cfg(feature = "http")]
 use crate::index_values::rows::read_value;
+#[cfg(feature = "http")]
 use crate::index_values::time::Time;
 use crate::node::Node;
 
@@ -16,6 +25,7 @@ pub(crate) struct Indexes(Node);
 
 /// The values that a lookup matches.
 #[derive(Default)]
+#[cfg(feature = "http")]
 pub(crate) struct JsonLookup {
     /// The first parts of a value, or all of them. The other fields concern the next part.
     pub(crate) equal: Vec<Option<String>>,
@@ -33,6 +43,7 @@ impl Node {
 }
 
 impl Indexes {
+    #[cfg(feature = "http")]
     pub(crate) fn lookup_json(&self, kind: &str, name: &str, lookup: &JsonLookup) -> Result<Lookup<Value>> {
         let found = self.all().find(|(of, index)| *of == kind && index.name == name);
         let (kind, index) = found
@@ -47,6 +58,7 @@ impl Indexes {
     }
 }
 
+#[cfg(feature = "http")]
 impl JsonLookup {
     fn range(&self, parts: &[PartType]) -> Result<RowRange> {
         let type_at = |at: usize| {
@@ -81,6 +93,7 @@ impl JsonLookup {
     }
 }
 
+#[cfg(feature = "http")]
 fn with_bound(leading: &[u8], part: PartType, text: &str) -> Result<Vec<u8>> {
     if part.is_enum() {
         return Err(Error::BadLookup(
@@ -94,6 +107,7 @@ fn with_bound(leading: &[u8], part: PartType, text: &str) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
+#[cfg(feature = "http")]
 fn with_part(leading: &[u8], part: PartType, text: &str) -> Result<Vec<u8>> {
     parse(leading, part, text).ok_or_else(|| {
         let or_none =
@@ -102,6 +116,7 @@ fn with_part(leading: &[u8], part: PartType, text: &str) -> Result<Vec<u8>> {
     })
 }
 
+#[cfg(feature = "http")]
 fn parse(leading: &[u8], part: PartType, text: &str) -> Option<Vec<u8>> {
     Some(match part {
         PartType::Text => extended(leading, &text),
@@ -120,6 +135,7 @@ fn parse(leading: &[u8], part: PartType, text: &str) -> Option<Vec<u8>> {
     })
 }
 
+#[cfg(feature = "http")]
 fn describe(part: PartType) -> String {
     match part {
         PartType::Text => "a text".into(),

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+#[cfg(feature = "http")]
 use toml::value::{Date, Datetime, Offset};
 
 const TAG: u8 = b't';
@@ -28,6 +29,7 @@ impl Time {
     }
 
     /// Reads a date with a time and an offset. TOML takes their form from RFC 3339.
+    #[cfg(feature = "http")]
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let Datetime { date, time, offset } = text.parse().ok()?;
         let time = time?;
@@ -80,6 +82,7 @@ impl fmt::Display for Time {
 }
 
 /// Returns the start of a day, in seconds since 1970.
+#[cfg(feature = "http")]
 fn start_of(Date { year, month, day }: Date) -> Option<i128> {
     let eras = (i128::from(year) - 1970).div_euclid(ERA_YEARS);
     let year = i128::from(year) - eras * ERA_YEARS;

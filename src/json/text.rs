@@ -1,9 +1,12 @@
 //! JSON as clients write it: values without fields in several forms, and numbers that no `f64` holds.
 
 use serde::de::DeserializeOwned;
+#[cfg(feature = "http")]
 use serde_json::Value;
+#[cfg(feature = "http")]
 use serde_json::value::RawValue;
 
+#[cfg(feature = "http")]
 use crate::text::text_of;
 
 /// Reads a value of the application. One without fields may be empty text, `null` or an empty object, with any whitespace.
@@ -27,6 +30,7 @@ fn forms_of(json: &str) -> (&str, Option<&str>) {
 }
 
 /// Checks JSON and removes its whitespace. Numbers keep all their digits, which those of a [`Value`] don't.
+#[cfg(feature = "http")]
 pub(crate) fn compact(json: &[u8]) -> serde_json::Result<Box<RawValue>> {
     // Unlike `RawValue`, this limits the depth, so that every reader accepts the result.
     serde_json::from_slice::<Value>(json)?;
@@ -42,6 +46,7 @@ pub(crate) fn compact(json: &[u8]) -> serde_json::Result<Box<RawValue>> {
 }
 
 /// Returns stored bytes as a part of a response: as they are if they are JSON, and otherwise as a string.
+#[cfg(feature = "http")]
 pub(crate) fn embedded(stored: &[u8]) -> Box<RawValue> {
     compact(stored).or_else(|_| serde_json::value::to_raw_value(&text_of(stored))).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Shows any encoded value as JSON, without its type. Keys that aren't strings, and numbers that JSON can't represent,
 //! become strings.
 
-#[cfg(all(feature = "entities", feature = "http"))]
+#[cfg(feature = "entities")]
 pub(crate) mod items;
 
 use std::collections::BTreeSet;
@@ -15,11 +15,13 @@ use tumen_core::encoding::{self, json_number};
 use super::JsonError;
 
 /// Converts a value with field names, for an operator.
+#[cfg(feature = "entities")]
 pub(crate) fn to_json(bytes: &[u8]) -> Result<Value, encoding::Error> {
     encoding::decode(bytes).map(Untyped::into_json)
 }
 
 /// As `serde_json::to_string`, but maps may have any keys.
+#[cfg(feature = "entities")]
 pub(crate) fn to_string(value: &impl Serialize) -> Result<String, JsonError> {
     match serde_json::to_string(value) {
         Ok(json) => Ok(json),
@@ -37,6 +39,7 @@ pub(crate) fn to_vec(value: &impl Serialize, capacity: usize) -> Result<Vec<u8>,
 }
 
 /// As [`to_string`], and it keeps the numbers that aren't finite, for which `serde_json` writes `null`.
+#[cfg(feature = "entities")]
 pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, JsonError> {
     match serde_json::to_string(value) {
         Ok(json) if !json.contains("null") => Ok(json),
@@ -63,6 +66,7 @@ enum Untyped {
 }
 
 impl Untyped {
+    #[cfg(feature = "entities")]
     fn into_json(self) -> Value {
         match self {
             Self::Plain(value) => value,

@@ -41,9 +41,11 @@ pub(crate) struct Parts {
     pub(crate) missing: Vec<String>,
     /// Position of the log at which a worker's parts were read. The node that asked sets it.
     #[serde(skip)]
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     pub(crate) position: LogPosition,
     /// The place after which further parts follow. The node that asked sets it.
     #[serde(skip)]
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     pub(crate) next: Option<Bytes>,
 }
 

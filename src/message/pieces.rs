@@ -1,8 +1,11 @@
 //! Recognises the pieces in which a backup has the whole state of a replicated worker, and finds their partitions.
 
+#[cfg(feature = "http")]
 use tumen_core::PartitionId;
+#[cfg(feature = "http")]
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
+#[cfg(feature = "http")]
 use crate::error::{Error, Result};
 
 /// First byte of a piece. No value with field names begins with it.
@@ -15,12 +18,14 @@ pub(crate) fn is_piece(change: &[u8]) -> bool {
 }
 
 /// Returns the text that identifies the keys of a partition. The key of each piece begins with it.
+#[cfg(feature = "http")]
 pub(crate) fn place_of(snapshot: &Snapshot, partition: PartitionId) -> String {
     let spec = &snapshot.users().spec;
     format!("{} of {} by {}", partition.index, spec.partitions, spec.partitioner)
 }
 
 /// Returns the partition of the piece with this key.
+#[cfg(feature = "http")]
 pub(crate) fn partition_of_piece(snapshot: &Snapshot, kind: &str, key: &[u8]) -> Result<PartitionId> {
     let key = String::from_utf8_lossy(key);
     let place = key.split('/').next().unwrap_or_default();

@@ -227,6 +227,7 @@ impl ChildSpec {
     }
 
     /// Replaces the labels and the zone.
+    #[cfg(feature = "http")]
     pub(crate) fn with_needs(self, needs: Needs) -> Self {
         Self { needs, ..self }
     }

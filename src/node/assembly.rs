@@ -13,9 +13,7 @@ use tumen_core::Kind;
 use tumen_core::names::children::declared::DeclaredWork;
 
 use super::application::NodeCell;
-use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
-use super::backup::worker_state::Backups;
 use super::children::child_states::{delete_expired, report_to_health};
 use super::children::declarations::Declarations;
 use super::children::jobs::overlap;
@@ -108,7 +106,6 @@ impl Node {
         let stopping = CancellationToken::new();
         let stopped = CancellationToken::new();
         let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
-        let entity_copies = EntityCopies::new(partitions.clone());
         let message_sender = Arc::new(MessageSender::new(runtime.clone(), message_names));
         let config = Arc::new(config);
         let cluster = ClusterClient::new(runtime.clone());
@@ -130,8 +127,6 @@ impl Node {
             Arc::clone(&config),
             read_args,
         ));
-        let has_kinds = !replicated_kinds.is_empty();
-        let backups = Arc::new(Backups::new(partitions.clone(), entity_copies, replicated_kinds));
 
         let inner = Inner {
             is_simulated,
@@ -140,7 +135,7 @@ impl Node {
             orders: NodeOrders::new(cluster.clone()),
             entity_parts: EntityParts::new(&entity_kinds, &cluster, &partitions, &message_sender, &stopped),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
-            backup_parts: BackupParts::new(&partitions, has_kinds, &entity_kinds),
+            backup_parts: BackupParts::new(&partitions, replicated_kinds, &entity_kinds),
             restores: Restores::new(partitions.clone()),
             loads: Loads::new(cluster.clone(), entity_kinds.clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
@@ -158,7 +153,6 @@ impl Node {
             cluster,
             cluster_settings,
             readiness,
-            backups,
             worker_client: workers,
             name_client: names,
             shard_client,

@@ -10,12 +10,17 @@
 
 #[cfg(feature = "http")]
 pub(crate) mod consistent_snapshots;
+#[cfg(any(feature = "entities", feature = "http"))]
 pub(crate) mod entity_export;
-#[cfg(feature = "http")]
+pub(crate) mod kinds;
+#[cfg(all(feature = "entities", feature = "http"))]
 pub(crate) mod one_entity;
 #[cfg(feature = "http")]
 pub(crate) mod parts;
 #[cfg(feature = "http")]
 pub(crate) mod restored_messages;
+#[cfg(feature = "http")]
+pub(crate) mod restorer;
 pub(crate) mod restores;
+#[cfg(feature = "http")]
 pub(crate) mod worker_state;

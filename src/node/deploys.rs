@@ -10,6 +10,7 @@
 
 #[cfg(feature = "entities")]
 pub(crate) mod changed_methods;
+#[cfg(feature = "http")]
 mod read_only_workers;
 pub(crate) mod readiness;
 pub(crate) mod removed_kinds;

@@ -24,6 +24,7 @@ use super::backup::consistent_snapshots::ConsistentSnapshots;
 #[cfg(feature = "http")]
 use super::backup::restored_messages::RestoredMessages;
 use super::backup::restores::Restores;
+#[cfg(feature = "http")]
 use super::backup::worker_state::Backups;
 use super::children::declarations::Declarations;
 use super::children::name_client::NameClient;
@@ -129,11 +130,13 @@ pub(super) struct Inner {
     pub(super) entity_kinds: OwnKinds,
     pub(super) entity_parts: EntityParts,
     pub(super) reply_streams: Arc<Streams>,
-    pub(super) backups: Arc<Backups>,
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     pub(super) backup_parts: BackupParts,
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     pub(super) json: JsonInterface,
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     pub(super) http_routers: Arc<dyn HttpRouters>,
     pub(super) resources: Resources,
     pub(super) secrets: Secrets,
@@ -243,11 +246,6 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn round_trips(&self) -> &RoundTrips {
-        &self.inner.round_trips
-    }
-
-    #[inline]
     pub(crate) fn worker_client(&self) -> &WorkerClient {
         &self.inner.worker_client
     }
@@ -276,11 +274,6 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn backups(&self) -> &Backups {
-        &self.inner.backups
-    }
-
-    #[inline]
     pub(crate) fn restores(&self) -> &Restores {
         &self.inner.restores
     }
@@ -294,10 +287,6 @@ impl Node {
         &self.inner.reply_streams
     }
 
-    pub(crate) fn json(&self) -> &JsonInterface {
-        &self.inner.json
-    }
-
     pub(crate) fn sockets(&self) -> &Sockets {
         &self.inner.sockets
     }
@@ -308,6 +297,7 @@ impl Node {
     }
 
     /// Completes once a stopping node has nothing left to hand over.
+    #[cfg(all(feature = "entities", feature = "http"))]
     pub(crate) async fn handed_over(&self) {
         self.inner.handed_over.cancelled().await;
     }
@@ -358,6 +348,20 @@ impl Node {
 
 #[cfg(feature = "http")]
 impl Node {
+    #[inline]
+    pub(crate) fn backups(&self) -> &Backups {
+        &self.inner.backup_parts.backups
+    }
+
+    #[inline]
+    pub(crate) fn round_trips(&self) -> &RoundTrips {
+        &self.inner.round_trips
+    }
+
+    pub(crate) fn json(&self) -> &JsonInterface {
+        &self.inner.json
+    }
+
     #[inline]
     pub(crate) fn consistent_snapshots(&self) -> &ConsistentSnapshots {
         &self.inner.backup_parts.consistent_snapshots

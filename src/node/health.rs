@@ -6,6 +6,7 @@
 
 pub(crate) mod cluster_event;
 pub(crate) mod cluster_health;
+mod event_json;
 pub(crate) mod events;
 pub(crate) mod load;
 pub(crate) mod margin;

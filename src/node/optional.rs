@@ -49,9 +49,11 @@ mod without_entities {
 
 #[cfg(not(feature = "http"))]
 mod without_http {
+    use std::collections::BTreeMap;
     use std::time::Duration;
 
     use tumen_actors::node::SeedDiscovery;
+    use tumen_core::Kind;
     use tumen_core::cluster::transport::reachability::UnreachableAddress;
 
     use crate::config::Config;
@@ -62,7 +64,7 @@ mod without_http {
     pub(crate) struct BackupParts;
 
     impl BackupParts {
-        pub(crate) const fn new(_: &PartitionClient, _has_kinds: bool, _: &OwnKinds) -> Self {
+        pub(crate) fn new(_: &PartitionClient, _: BTreeMap<Kind, bool>, _: &OwnKinds) -> Self {
             Self
         }
     }

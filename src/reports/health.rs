@@ -8,6 +8,7 @@ use tumen_core::cluster::health::Status;
 
 /// Response to `GET /health/cluster`. Its status is the worst status of its reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct ClusterHealth {
     /// `healthy`, `degraded` or `critical`.
     pub status: Status,
@@ -53,6 +54,7 @@ pub struct HealthReason {
 
 /// Number of nodes or partitions by status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct HealthTally {
     /// The worst status among the reasons that concern these nodes or partitions. It is at least `degraded`
     /// if any of them is not healthy.
@@ -69,6 +71,7 @@ pub struct HealthTally {
 
 /// Number of replicas of the partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct ReplicaHealth {
     /// Desired number of replicas.
     pub total: u64,
@@ -79,6 +82,7 @@ pub struct ReplicaHealth {
 /// Replication lag. If a partition's primary is on another node, its values date from that node's last
 /// report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct LagHealth {
     /// Worst status of the reasons that concern the lag.
     pub status: Status,
@@ -96,6 +100,7 @@ pub struct LagHealth {
 /// How evenly the partitions for application data are spread over the nodes, as computed for the assignment's
 /// certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct BalanceHealth {
     /// Worst status of the reasons that concern the balance. An imbalance counts only after a while, because moves take
     /// time.
@@ -116,6 +121,7 @@ pub struct BalanceHealth {
 
 /// Response to `GET /health/nodes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct NodesHealth {
     /// Worst status of the members.
     pub status: Status,
@@ -127,6 +133,7 @@ pub struct NodesHealth {
 
 /// Health of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct NodeHealth {
     /// Name of the node.
     pub name: String,
@@ -148,6 +155,7 @@ pub struct NodeHealth {
 
 /// Response to `GET /health/partitions`. `?group=names` returns the partitions that store the name directories.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct PartitionsHealth {
     /// Worst status of the partitions.
     pub status: Status,
@@ -163,6 +171,7 @@ pub struct PartitionsHealth {
 
 /// Health of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg(feature = "http")]
 pub struct PartitionHealth {
     /// Id of the partition.
     pub id: String,

@@ -1,5 +1,6 @@
 //! JSON types of `/cluster/purge`.
 
+#[cfg(feature = "http")]
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Response to `POST` and `GET /cluster/purge`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg(feature = "http")]
 pub struct ClusterPurge {
     /// The last purge of each node.
     pub nodes: BTreeMap<String, NodePurge>,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Response to `GET /cluster/set-aside`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg(feature = "http")]
 pub struct SetAsideList {
     /// The entries, by node and name.
     pub entries: Vec<SetAside>,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Response to `GET /cluster/storage`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg(feature = "http")]
 pub struct ClusterStorage {
     /// The nodes that responded, by name. Nodes whose version is too old to report their storage are omitted.
     pub nodes: BTreeMap<String, NodeStorage>,

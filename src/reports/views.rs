@@ -9,6 +9,7 @@ use super::health::HealthReason;
 /// Response to `GET /cluster/views`: the cluster as each node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg(feature = "http")]
 pub struct NodeViews {
     /// The view of the responding node, followed by the views that its connected nodes sent within 1 s. A
     /// node with an older version may not send a view.

@@ -3,19 +3,24 @@
 use bytes::Bytes;
 use tumen_actors::task;
 use tumen_core::cluster::deploys::programs::PartitionKind;
+#[cfg(feature = "http")]
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, Kind, PartitionId};
 
 use super::{Imported, KvEntry, KvState, Octets};
 use crate::error::{Error, Result};
 use crate::message::Message;
+#[cfg(feature = "http")]
 use crate::message::backup::decode_backup;
-use crate::node::{Backups, Node, Partition, PartitionClient, WorkerClient};
+#[cfg(feature = "http")]
+use crate::node::backup::worker_state::Backups;
+use crate::node::{Node, Partition, PartitionClient, WorkerClient};
+#[cfg(feature = "http")]
 use crate::reports::gaps::{Gaps, MissingData};
 use crate::worker::Worker;
-use crate::worker::kv::{
-    Change, CompareAndSet, Compared, Get, Kv, PAGE_LEN_MAX, Precondition, Put, Scan, Value,
-};
+#[cfg(feature = "http")]
+use crate::worker::kv::{Change, PAGE_LEN_MAX};
+use crate::worker::kv::{CompareAndSet, Compared, Get, Kv, Precondition, Put, Scan, Value};
 
 /// Number of keys that an import writes concurrently.
 const CONCURRENCY: usize = 64;
@@ -32,12 +37,11 @@ pub(crate) struct FailedImport {
 pub(crate) struct KvData<'a> {
     partitions: &'a PartitionClient,
     workers: &'a WorkerClient,
-    backups: &'a Backups,
 }
 
 impl Node {
     pub(crate) fn kv_data(&self) -> KvData<'_> {
-        KvData { partitions: self.partition_client(), workers: self.worker_client(), backups: self.backups() }
+        KvData { partitions: self.partition_client(), workers: self.worker_client() }
     }
 }
 
@@ -89,13 +93,15 @@ impl KvData<'_> {
     }
 
     /// As [`Self::scan`], but it skips the rows that no replica can read, and adds them to `gaps`.
+    #[cfg(feature = "http")]
     pub(crate) async fn scan_readable(
         &self,
+        backups: &Backups,
         partition: PartitionId,
         after: Bytes,
         gaps: &mut Gaps,
     ) -> Result<KvState> {
-        let page = self.backups.read_parts(&self.kv_kind()?, partition, after, PAGE_LEN_MAX as u32).await?;
+        let page = backups.read_parts(&self.kv_kind()?, partition, after, PAGE_LEN_MAX as u32).await?;
         gaps.missing.extend(page.missing.into_iter().map(|rows| MissingData::new(partition, rows)));
         let mut entries = Vec::with_capacity(page.parts.len());
         for part in page.parts {

@@ -28,6 +28,7 @@ pub(crate) enum Remark {
 
 /// A node's lines about schedules. Those beyond a quota have the level `debug`.
 pub(crate) struct ScheduleLog {
+    #[cfg_attr(not(feature = "entities"), expect(dead_code, reason = "only entities use it"))]
     entities: Quota,
     children: Quota,
     warnings: Quota,
@@ -47,6 +48,7 @@ impl ScheduleLog {
     }
 
     /// An entity has set a schedule that first runs after `delay`. `period` is zero if it has none.
+    #[cfg(feature = "entities")]
     pub(crate) fn entity_has_set(
         &self,
         kind: &str,

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+#[cfg(feature = "entities")]
 use tumen_core::entities::{Cron, ReminderRule};
 use tumen_core::names::Name;
 use tumen_core::schedules::{Times, next_of_period};
@@ -173,6 +174,7 @@ impl Schedule {
     }
 
     /// Returns the times in the form that an entity stores.
+    #[cfg(feature = "entities")]
     pub(crate) fn into_rule(self) -> Result<ReminderRule, String> {
         let RunPolicy { lateness_max, runs_immediately, .. } = self.policy;
         if lateness_max < PERIOD_MIN {
@@ -230,7 +232,7 @@ pub(crate) fn read_cron(expression: &str) -> Option<Cron> {
     Some(Box::new(move |time| times.next_after_ms(time)))
 }
 
-#[cfg(not(feature = "cron"))]
+#[cfg(all(not(feature = "cron"), feature = "entities"))]
 pub(crate) fn read_cron(_: &str) -> Option<Cron> {
     None
 }

@@ -68,6 +68,7 @@ impl KeyRecord {
 }
 
 /// Returns the keys of these owners.
+#[cfg(feature = "entities")]
 pub(super) fn owned_by(records: Vec<KeyRecord>, owners: &[u64]) -> Result<Vec<CopiedKey>> {
     let keys: Option<Vec<CopiedKey>> = records.into_iter().map(KeyRecord::into_key).collect();
     let mut keys =

@@ -23,9 +23,8 @@ use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::json_body::{self, Parser};
 use crate::http::requests::query;
-use crate::node::backup::one_entity::{
-    Choice, EntityRestoreOutcome, OverdueSchedule, Request, Restored, Restorer,
-};
+use crate::node::backup::one_entity::{Choice, EntityRestoreOutcome, OverdueSchedule, Request, Restored};
+use crate::node::backup::restorer::Restorer;
 use crate::node::messages::client::parameters_of;
 
 const NEEDS_CHOICE: &str = "messages or effects may be waiting whose causes the restore would roll back; nothing changed; list them \

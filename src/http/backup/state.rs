@@ -44,7 +44,10 @@ pub(crate) async fn page(
     let after = query::bytes(&uri, "after");
     let mut gaps = Gaps::default();
     let page = if query::flag(&uri, "gaps")? {
-        app.node.kv_data().scan_readable(partition.id, after.unwrap_or_default(), &mut gaps).await?
+        app.node
+            .kv_data()
+            .scan_readable(app.node.backups(), partition.id, after.unwrap_or_default(), &mut gaps)
+            .await?
     } else {
         app.node.kv_data().scan(partition.id, after).await?
     };

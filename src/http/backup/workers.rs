@@ -21,7 +21,7 @@ use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
 use crate::message::backup::{Part, Parts, ReadParts, UNKNOWN_FIELDS, decode_backup, encode_backup, read_id};
 use crate::node::Node;
-use crate::node::backup::one_entity::Restorer;
+use crate::node::backup::restorer::Restorer;
 
 /// Approximate number of bytes of a salvaged state that are written at a time.
 const PAGE_LEN: u32 = 1 << 20;

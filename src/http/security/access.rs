@@ -12,6 +12,7 @@ use axum::http::request::Parts;
 use axum::http::uri::{Authority, Uri};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+#[cfg(feature = "entities")]
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
@@ -21,7 +22,9 @@ use crate::error::{Error, Result};
 #[cfg(feature = "entities")]
 use crate::http::entities::indexes;
 use crate::http::workers::calls::{segment, sending_delay};
-use crate::json::{JsonRoute, Receiver};
+#[cfg(feature = "entities")]
+use crate::json::JsonRoute;
+use crate::json::Receiver;
 use crate::node::Node;
 
 /// Maximum length of an identity in bytes. It travels with each call.
@@ -224,6 +227,7 @@ impl Access {
 
     /// Returns the request for the query of an entity that this lookup has found. It has the method and path of a direct
     /// call, so that a rule for lookups or for `GET` admits no query by accident.
+    #[cfg(feature = "entities")]
     pub(crate) fn for_found(&self, route: &JsonRoute, key: &str) -> Self {
         const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
         // The path of the lookup ends with the five segments `/indexes/KIND/INDEX/query/NAME`.

@@ -32,6 +32,7 @@ const REPORTS_MAX: usize = 64;
 pub(crate) struct AbandonedData {
     pub(crate) replicas: AcceptLossOutcome,
     /// Ranges of rows, for people.
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     pub(crate) rows: Vec<String>,
 }
 

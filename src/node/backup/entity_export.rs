@@ -1,11 +1,14 @@
 //! Reads entities with the items of their collections, for exports and backups.
 
+#[cfg(feature = "http")]
 use bytes::Bytes;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
+#[cfg(feature = "entities")]
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::backup::{Cursor, Export, ExportPage, ExportPart, decode_gap};
 use tumen_core::entities::requests::EXPORT;
-use tumen_core::entities::{EntityRecord, WORKER_KIND};
 #[cfg(feature = "entities")]
 use tumen_core::table::collections;
 
@@ -14,6 +17,7 @@ use crate::collections::binding::CopiedItems;
 #[cfg(feature = "entities")]
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
+#[cfg(feature = "http")]
 use crate::message::backup::{Part, Parts};
 use crate::message::{decode, encode};
 use crate::node::workers::partition_client::PartitionClient;
@@ -90,6 +94,7 @@ impl EntityCopies {
     }
 
     /// Reads the next parts for a backup. Each has the id of its entity as the key. `after` is empty or [`Parts::next`].
+    #[cfg(feature = "http")]
     pub(crate) async fn read_entity_parts(
         &self,
         partition: PartitionId,
@@ -117,6 +122,7 @@ impl EntityCopies {
 }
 
 /// Converts the parts and gaps that a partition has exported.
+#[cfg(feature = "http")]
 pub(crate) fn entity_parts(exported: Vec<Bytes>, next: Option<Bytes>) -> Result<Parts> {
     let mut page = Parts { more: next.is_some(), next, ..Parts::default() };
     for change in exported {

@@ -6,26 +6,23 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_actors::{clock, codec, task};
+use tumen_actors::{clock, task};
 use tumen_core::cluster::backup::restore::Confirm;
-use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::backup::one_entity::{
-    EntityRestore, Fate, Found, InBackup, Listing, RESTORE_ONE, Step, merge,
-};
+use tumen_core::entities::backup::one_entity::{Fate, Found, Listing, RESTORE_ONE, Step, merge};
 use tumen_core::entities::handlers::origin;
 use tumen_core::entities::messages::{MessageLocation, Number};
-use tumen_core::entities::{EntityRecord, WORKER_KIND, split_id};
+use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::key_rows::CopiedKey;
 use tumen_core::table::Row;
 use tumen_core::table::entities::{Calendar, Reminders};
-use tumen_core::{ConfigVersion, Kind, PartitionId};
+use tumen_core::{ConfigVersion, PartitionId};
 
-use crate::error::{Error, Result};
-use crate::message::encode;
-use crate::node::workers::partition_client::{PartitionClient, after_write};
+use super::restorer::{Restorer, decode};
+use crate::error::Result;
+use crate::node::workers::partition_client::after_write;
 use crate::timers::times::read_cron;
 
 /// Number of times that the restore begins, if its entity's primary keeps changing.
@@ -90,12 +87,6 @@ enum ScheduleFate {
     /// The entity has set another one with its name since, and that one stays.
     PresentKept,
     NeverRuns,
-}
-
-/// The restore of one entity.
-pub(crate) struct Restorer {
-    pub(crate) partitions: PartitionClient,
-    pub(crate) backup: InBackup,
 }
 
 impl Restorer {
@@ -254,30 +245,10 @@ impl Restorer {
         is_durable.then(|| listing.found.iter().map(|it| (it.number, it.fate)).collect())
     }
 
-    /// Takes a step in the entity's partition, and waits until a write quorum has it.
-    pub(crate) async fn write(&self, step: Step) -> Result<Option<Listing>> {
-        let kind = Kind::new(WORKER_KIND).map_err(Error::rejected)?;
-        let body = self.encode(step)?;
-        decode(&self.partitions.write_durably(&kind, self.own_partition()?, RESTORE_ONE, body).await?)
-    }
-
     /// Takes a step that can be repeated, within the time of one call.
     async fn ask(&self, partition: PartitionId, step: Step) -> Result<Option<Listing>> {
         let options = CallOptions { idempotent: true, ..self.partitions.call_options() };
         let router = self.partitions.runtime().router();
         decode(&router.call_partition(partition, RESTORE_ONE, self.encode(step)?, options).await?)
     }
-
-    fn own_partition(&self) -> Result<PartitionId> {
-        self.partitions.partition_of(split_id(&self.backup.entity).unwrap_or_default().1.as_bytes())
-    }
-
-    fn encode(&self, step: Step) -> Result<Bytes> {
-        encode(&EntityRestore { backup: self.backup.clone(), step }, Encoding::Positional)
-            .map_err(Error::rejected)
-    }
-}
-
-fn decode(reply: &[u8]) -> Result<Option<Listing>> {
-    codec::decode_body(reply).map_err(Error::failed)
 }

@@ -1,29 +1,46 @@
 //! Begins, advances and finishes a restore, and keeps the notes about backups and restores. See
 //! [`tumen_core::cluster::backup::restore`].
 
+#[cfg(feature = "http")]
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+#[cfg(feature = "http")]
+use futures_util::StreamExt;
+use futures_util::{TryStreamExt, stream};
+#[cfg(feature = "http")]
 use tokio::time::{Instant, sleep};
+#[cfg(feature = "http")]
 use tumen_actors::codec;
+#[cfg(feature = "http")]
 use tumen_core::backoff::Backoff;
+#[cfg(feature = "http")]
 use tumen_core::backup::RENEW;
-use tumen_core::cluster::backup::restore::{Confirm, Note, Restore};
+#[cfg(feature = "http")]
+use tumen_core::cluster::backup::restore::Restore;
+use tumen_core::cluster::backup::restore::{Confirm, Note};
+#[cfg(feature = "http")]
 use tumen_core::cluster::configuration::Json;
+#[cfg(feature = "http")]
 use tumen_core::names::{Claim, FencingToken, Name};
+#[cfg(feature = "http")]
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{ConfigVersion, Epoch, PartitionId};
 
-use crate::error::{Error, Result};
+#[cfg(feature = "http")]
+use crate::error::Error;
+use crate::error::Result;
 use crate::node::workers::partition_client::PartitionClient;
 
 /// Number of partitions that are asked concurrently.
 const CONCURRENCY: usize = 64;
 /// Number of partitions that get their next epoch together.
+#[cfg(feature = "http")]
 const RENEWED_AT_ONCE: usize = 1024;
 /// Pauses while a child stops.
+#[cfg(feature = "http")]
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 /// Maximum wait until all primaries know that a restore has finished. Calls to a slower primary wait automatically.
+#[cfg(feature = "http")]
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The part of a node that begins and finishes restores.
@@ -37,11 +54,13 @@ impl Restores {
     }
 
     /// Returns the unfinished restore, as far as this node knows it.
+    #[cfg(feature = "http")]
     pub(crate) fn restore(&self) -> Option<Restore> {
         self.partitions.runtime().lease_guard().restore_pause().restore()
     }
 
     /// Commits the record of a restore in place of the one with the id `previous`. Returns it with its new id.
+    #[cfg(feature = "http")]
     pub(crate) async fn write_restore(
         &self,
         previous: Option<ConfigVersion>,
@@ -56,6 +75,7 @@ impl Restores {
     }
 
     /// Removes the record with this id, so that the application continues.
+    #[cfg(feature = "http")]
     pub(crate) async fn end_restore(&self, id: ConfigVersion) -> Result<()> {
         let version = self
             .partitions
@@ -87,6 +107,7 @@ impl Restores {
     }
 
     /// The text of a note, as far as this node knows it.
+    #[cfg(feature = "http")]
     pub(crate) fn note(&self, note: Note) -> Option<String> {
         note.text_in(self.partitions.runtime().configuration().view().configuration()).map(str::to_owned)
     }
@@ -98,6 +119,7 @@ impl Restores {
     }
 
     /// Sets the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY) to the present time.
+    #[cfg(feature = "http")]
     pub(crate) async fn raise_number_floor(&self) -> Result<()> {
         let runtime = self.partitions.runtime();
         let floor = runtime.lease_guard().clock().unix().0.saturating_mul(1000);
@@ -107,6 +129,7 @@ impl Restores {
     }
 
     /// Time since the moment of the last complete backup.
+    #[cfg(feature = "http")]
     pub(crate) fn backup_age(&self) -> Option<Duration> {
         let at_ms: u64 = self.note(Note::LastBackup)?.parse().ok()?;
         Some(Duration::from_millis(
@@ -116,6 +139,7 @@ impl Restores {
 
     /// Restarts all workers and children while a restore pauses them. None keeps its memory from before the restore, and all get
     /// fencing tokens of the present time, which exceed those of the backup's cluster.
+    #[cfg(feature = "http")]
     pub(crate) async fn restart_all(&self, stop_deadline: Duration) -> Result<()> {
         // The directories come first, because the tokens of children follow from those of their primaries.
         let snapshot = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
@@ -137,6 +161,7 @@ impl Restores {
     }
 
     /// Stops the instance with this fencing token. Its successor starts once the restore has written its records.
+    #[cfg(feature = "http")]
     async fn restart_child(&self, name: Name, claim_number: FencingToken, within: Duration) -> Result<()> {
         let names = self.partitions.runtime().names();
         names.relocate(&name, self.partitions.call_options().within).await?;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tumen_actors::calls::Kinds;
 use tumen_actors::{codec, task};
 use tumen_core::backup::{KEYS, KeyOrder};
 use tumen_core::cluster::backup::restore::{Clear, UNREGISTERED};
@@ -13,7 +12,6 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::session::keys::{owner_of, owners_of_entity};
-use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, NodeName, PartitionId, entities};
 
 use super::entity_export::{EntityCopies, read_part};
@@ -32,18 +30,6 @@ const WRITE_LEN: usize = 1 << 20;
 /// Number of bytes that is added to the length of each change, so that a call never has more changes than a log entry may
 /// contain.
 const CHANGE_OVERHEAD: usize = 16;
-
-/// Returns the replicated kinds by name. The value is `true` if the kind can be backed up.
-pub(crate) fn replicated_kinds(kinds: &Kinds) -> BTreeMap<Kind, bool> {
-    let replicated = kinds.iter().filter(|worker_kind| worker_kind.is_replicated());
-    replicated
-        .map(|worker_kind| {
-            let id = read_id(worker_kind.name.as_str());
-            let has_parts = worker_kind.messages.iter().any(|(handled, _)| *handled == id);
-            (worker_kind.name.clone(), has_parts || worker_kind.runs_entities())
-        })
-        .collect_map()
-}
 
 /// Encodes the query for the next parts of a worker.
 pub(crate) fn parts_request(

@@ -115,6 +115,7 @@ pub(crate) struct NameClient {
     sender: Arc<MessageSender>,
     shards: Arc<ShardClient>,
     config: Arc<Config>,
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     read_args: BTreeMap<Kind, ReadArgs>,
 }
 
@@ -130,6 +131,7 @@ impl NameClient {
     }
 
     /// Returns the function that reads the arguments of a kind of child, if this node can start it.
+    #[cfg(feature = "http")]
     pub(crate) fn read_args(&self, kind: &Kind) -> Option<ReadArgs> {
         self.read_args.get(kind).copied()
     }

@@ -142,6 +142,7 @@ impl ClusterSettings {
     }
 
     /// Returns the configuration of this node with the present settings of the cluster.
+    #[cfg(feature = "http")]
     pub(crate) fn effective_config(&self) -> Config {
         let mut config = Config::clone(&self.config);
         if let Some(snapshot) = self.cluster.snapshot() {

@@ -8,9 +8,9 @@ use futures_util::stream;
 use serde::de::DeserializeOwned;
 use tumen_actors::cluster::config_store::ConfigWatch;
 use tumen_actors::node::{ConfigFailure, ConfigWriteStep, Runtime};
-use tumen_core::cluster::configuration::{
-    self, ConfigurationEntry, ExpectedVersion, Invalid, Json, Key, Written,
-};
+#[cfg(feature = "http")]
+use tumen_core::cluster::configuration::Written;
+use tumen_core::cluster::configuration::{self, ConfigurationEntry, ExpectedVersion, Invalid, Json, Key};
 use tumen_core::{ConfigVersion, NodeBoot};
 
 use crate::audit;
@@ -106,6 +106,7 @@ impl ConfigClient {
     }
 
     /// Carries out a write whose value is encoded already.
+    #[cfg(feature = "http")]
     pub(crate) async fn write(
         &self,
         key: &str,

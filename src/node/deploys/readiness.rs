@@ -9,8 +9,11 @@ use tumen_actors::node::{NotReady, Uninformed};
 use tumen_core::cluster::placement::coordinator::CreatePolicy;
 use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addresses};
 
+#[cfg(feature = "http")]
 use super::read_only_workers::read_only_worker;
-use super::rollout_blockers::{Rollout, failing_worker};
+use super::rollout_blockers::Rollout;
+#[cfg(feature = "http")]
+use super::rollout_blockers::failing_worker;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::node::configuration::cluster_settings::ClusterSettings;
@@ -21,12 +24,14 @@ use crate::node::optional::HttpDiscovery;
 /// Interval between two checks of readiness while a caller waits for it.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Maximum wait of a readiness probe for partitions that start, or for a change of the voters.
+#[cfg(feature = "http")]
 const SHORT_CHANGE_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum wait of a ready node for the names. A directory that is stalled must not keep the program from running.
 const NAMES_WITHIN: Duration = Duration::from_secs(2);
 
 /// What a request for `GET /ready` requires, besides a node that serves.
 #[derive(Clone, Copy, Default)]
+#[cfg(feature = "http")]
 pub(crate) struct Probe {
     /// The next node can stop.
     pub(crate) all_replicas: bool,
@@ -114,6 +119,7 @@ impl Readiness {
     }
 
     /// Returns why a probe fails.
+    #[cfg(feature = "http")]
     pub(crate) fn check(&self, probe: Probe) -> Option<String> {
         if let Some(reason) = self.not_ready_text()
             && !self.lacks_only_what_others_lack()
@@ -143,12 +149,14 @@ impl Readiness {
     }
 
     /// A database that is away for everyone must not take all nodes out of the load balancer.
+    #[cfg(feature = "http")]
     fn lacks_only_what_others_lack(&self) -> bool {
         matches!(self.missing_condition(), Some(NotReady::Starting { .. }))
             && self.settings.weaker_guarantee().is_none()
             && self.cluster.runtime().waits_only_for_shared_failures()
     }
 
+    #[cfg(feature = "http")]
     fn lacks_only_the_arbiter(&self) -> bool {
         matches!(self.missing_condition(), Some(NotReady::NoLease(_)))
             && self.settings.weaker_guarantee().is_none()
@@ -156,6 +164,7 @@ impl Readiness {
     }
 
     /// If the other pod has crashed, a failed probe would take the last pod out of the load balancer until its takeover.
+    #[cfg(feature = "http")]
     fn may_be_the_only_server(&self) -> bool {
         matches!(
             self.missing_condition(),
@@ -192,6 +201,7 @@ impl Readiness {
 
     /// Waits briefly while the node applies a snapshot or the voters change. That happens on all nodes at the same time, so
     /// a probe that failed for it would take them all out of service.
+    #[cfg(feature = "http")]
     pub(crate) async fn wait_for_short_changes(&self) {
         let is_changing = || {
             matches!(

@@ -52,6 +52,7 @@ impl Default for Rollout {
 
 impl Rollout {
     /// Returns the last result. The first call begins the checks.
+    #[cfg(feature = "http")]
     pub(crate) fn obstacle(&self) -> Option<RolloutBlocker> {
         self.probed.notify_one();
         self.obstacle.lock().clone()

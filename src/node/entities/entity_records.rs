@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+#[cfg(feature = "http")]
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -16,7 +17,9 @@ use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, WORKER_KIND, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{Kind, PartitionId};
-use tumen_entities::{EntityKinds, ReadStateError};
+use tumen_entities::EntityKinds;
+#[cfg(feature = "http")]
+use tumen_entities::ReadStateError;
 
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
@@ -98,6 +101,7 @@ impl EntityClient {
     }
 
     /// Returns the reason if this program can't read an entity.
+    #[cfg(feature = "http")]
     pub(crate) fn check_readable(&self, record: &EntityRecord) -> Result<(), ReadStateError> {
         let kind =
             self.entity_kinds().get(record.kind_and_key().0).map_err(|_| ReadStateError::UnknownKind)?;

@@ -13,19 +13,25 @@ use parking_lot::Mutex;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::store::set_aside;
 use tumen_actors::{codec, task};
+#[cfg(feature = "http")]
+use tumen_core::NodeName;
 use tumen_core::cluster::backup::restore::Confirm;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::erasure::{ERASE, Erase, Erased};
-use tumen_core::{ConfigVersion, NodeName, PartitionId};
+use tumen_core::{ConfigVersion, PartitionId};
 
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
+#[cfg(feature = "http")]
 use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
-use crate::reports::purge::{ClusterPurge, NodePurge};
+#[cfg(feature = "http")]
+use crate::reports::purge::ClusterPurge;
+use crate::reports::purge::NodePurge;
 
+#[cfg(feature = "http")]
 const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
 const ERASE_WITHIN: Duration = Duration::from_secs(15);
 /// Number of primaries to which a node sends requests concurrently.
@@ -57,17 +63,20 @@ impl Purges {
     }
 
     /// Begins a purge on all nodes. See [`Erase::has_all_keys`].
+    #[cfg(feature = "http")]
     pub(crate) async fn begin(&self, has_all_keys: bool) -> Result<ClusterPurge> {
         let query = if has_all_keys { PeerQuery::BEGIN_PURGE_WITH_ALL_KEYS } else { PeerQuery::BEGIN_PURGE };
         self.ask_all(query, &|| self.begin_here(has_all_keys)).await
     }
 
     /// Returns the last purge of all nodes.
+    #[cfg(feature = "http")]
     pub(crate) async fn status(&self) -> Result<ClusterPurge> {
         self.ask_all(PeerQuery::LAST_PURGE, &|| self.own()).await
     }
 
     /// `here` responds for this node.
+    #[cfg(feature = "http")]
     async fn ask_all(&self, query: PeerQuery, here: &(dyn Fn() -> NodePurge + Sync)) -> Result<ClusterPurge> {
         let mut nodes = BTreeSet::from_iter(self.cluster.live_nodes());
         // A node that has been down for long is no member, but may still be a voter.
@@ -78,6 +87,7 @@ impl Purges {
         Ok(ClusterPurge { nodes: nodes.iter().map(ToString::to_string).zip(responses).collect() })
     }
 
+    #[cfg(feature = "http")]
     async fn ask(
         &self,
         node: &NodeName,

@@ -40,6 +40,7 @@ const STORED_MIN: usize = 4_096;
 
 /// Error for a requested number that is not kept or does not exist yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg(feature = "http")]
 pub(crate) struct NotStored {
     /// Oldest number that is kept, from which a client can continue. If none is kept, it is one more than the newest.
     pub(crate) oldest: u64,
@@ -85,6 +86,7 @@ impl EventLog {
     }
 
     /// Returns the processes that have disappeared without a graceful stop in the last 10 minutes.
+    #[cfg(feature = "http")]
     pub(crate) fn recently_lost(&self) -> Vec<tumen_core::NodeBoot> {
         self.shared.buffer.lock().lost.recent()
     }
@@ -183,6 +185,7 @@ impl EventLog {
     }
 
     /// Returns the newest number, and the last `count_max` events after the number `after`, each with its time.
+    #[cfg(feature = "http")]
     pub(crate) fn since(&self, after: u64, count_max: usize) -> (u64, Vec<(UnixMillis, EventKind)>) {
         let buffer = self.shared.buffer.lock();
         let count = buffer.count.saturating_sub(after).min(count_max as u64) as usize;
@@ -214,6 +217,7 @@ impl EventLog {
     ///
     /// # Errors
     /// The event is not kept, or its number is higher than the next one.
+    #[cfg(feature = "http")]
     pub(crate) fn listen_from(&self, from: u64) -> Result<Listener, NotStored> {
         let buffer = self.shared.buffer.lock();
         let newest = buffer.count;

@@ -1,21 +1,27 @@
 //! The load of each member, for the dashboard. Nodes exchange it only while a page is open.
 
+#[cfg(feature = "http")]
 use std::collections::BTreeMap;
+#[cfg(feature = "http")]
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::histogram::BUCKETS;
+use tumen_actors::platform;
 use tumen_actors::supervision::WorkTotals;
-use tumen_actors::{platform, task};
+#[cfg(feature = "http")]
+use tumen_actors::task;
 use tumen_core::sorting::SharedSort;
 
 use crate::entity_kinds::OwnKinds;
 use crate::node::membership::cluster_client::ClusterClient;
+#[cfg(feature = "http")]
 use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::storage::NodeStorage;
 
 /// Maximum wait for another node's load.
+#[cfg(feature = "http")]
 const LOAD_WITHIN: Duration = Duration::from_millis(400);
 
 /// Number of keys in a node's load.
@@ -33,6 +39,7 @@ impl Loads {
     }
 
     /// The loads of the live nodes that respond. An older node may not have this service.
+    #[cfg(feature = "http")]
     pub(crate) async fn all(&self) -> BTreeMap<String, Value> {
         let requests = self.cluster.live_nodes().into_iter().map(|name| async move {
             if name == *self.cluster.own_name() {

@@ -1,20 +1,24 @@
 //! Each node's own view of the cluster. `tumen doctor` compares them.
 
 use std::sync::Arc;
+#[cfg(feature = "http")]
 use std::time::Duration;
 
 use super::cluster_health::{reason_shape, two_clusters};
 use crate::node::deploys::readiness::Readiness;
 use crate::node::membership::cluster_client::ClusterClient;
+#[cfg(feature = "http")]
 use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::views::{NodeView, RecentCalls};
 
 use tumen_actors::supervision::WorkTotals;
+#[cfg(feature = "http")]
 use tumen_actors::task;
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::supervision::FailingWork;
 
 /// Maximum wait for another node's view.
+#[cfg(feature = "http")]
 const VIEW_WITHIN: Duration = Duration::from_secs(1);
 
 /// Number of notes about background work in a view.
@@ -33,6 +37,7 @@ impl Views {
     }
 
     /// Returns this node's view, followed by those of the connected nodes that send one in time.
+    #[cfg(feature = "http")]
     pub(crate) async fn all(&self) -> Vec<NodeView> {
         let transport = self.cluster.runtime().transport();
         let requests = transport.sessions().into_iter().map(|session| async move {

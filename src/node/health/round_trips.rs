@@ -31,6 +31,7 @@ pub(crate) struct RoundTrips {
 }
 
 struct Measurement {
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     round_trip: Duration,
     /// The middle of the round trip. The peer's clock was read within half of it, which is less than a skew.
     at: Instant,
@@ -65,6 +66,7 @@ impl RoundTrips {
     }
 
     /// Returns the last round trip to each connected node.
+    #[cfg(feature = "http")]
     pub(crate) fn latest(&self) -> BTreeMap<NodeName, Duration> {
         self.forget_disconnected();
         self.latest.lock().iter().map(|(peer, it)| (peer.clone(), it.round_trip)).collect()

@@ -13,6 +13,7 @@ use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::replication::PrimaryReport;
 use tumen_core::partitions::routing::RouteError;
+#[cfg(feature = "http")]
 use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId, Version};
 
@@ -143,6 +144,7 @@ impl ClusterClient {
     }
 
     /// Returns the progress of the nodes that receive replicas.
+    #[cfg(feature = "http")]
     pub(crate) async fn catch_ups(&self) -> Vec<CatchUp> {
         let Some(snapshot) = self.snapshot() else { return Vec::new() };
         self.runtime.replication().catch_ups(&snapshot).await

@@ -38,6 +38,7 @@ impl PeerQuery {
     /// The report of its last purge.
     pub(crate) const LAST_PURGE: Self = Self("purge");
     /// The rows of an index that the argument selects.
+    #[cfg_attr(not(feature = "entities"), expect(dead_code, reason = "every build keeps every keyword"))]
     pub(crate) const FIND: Self = Self("find ");
     /// Its busiest actors, keys and methods. The argument is the query as JSON.
     pub(crate) const TOP: Self = Self("top ");

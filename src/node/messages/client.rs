@@ -140,6 +140,7 @@ impl MessageClient {
     }
 
     /// Number of messages that wait in an entity's inbox.
+    #[cfg(feature = "http")]
     pub(crate) async fn backlog_of(&self, kind: &str, key: &str) -> Result<u64> {
         let count = self.ask_about_messages(
             self.partitions.partition_of(key.as_bytes())?,

@@ -3,8 +3,10 @@
 pub(crate) mod restoring;
 
 use std::path::Path;
+#[cfg(feature = "http")]
 use std::time::Duration;
 
+#[cfg(feature = "http")]
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tumen_actors::store::set_aside;
@@ -12,11 +14,16 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use crate::node::membership::cluster_client::ClusterClient;
+#[cfg(feature = "http")]
 use crate::node::membership::peer_query::PeerQuery;
-use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
+#[cfg(feature = "http")]
+use crate::reports::set_aside::SetAsideList;
+use crate::reports::set_aside::{SetAside, SetAsideRemoval};
 
 /// Maximum waits for a node, whose disk may hang.
+#[cfg(feature = "http")]
 const LIST_WITHIN: Duration = Duration::from_secs(1);
+#[cfg(feature = "http")]
 const REMOVE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The part of a node that accesses the data that it or another node has quarantined.
@@ -30,6 +37,7 @@ impl SetAsideData {
     }
 
     /// The entries of all live nodes.
+    #[cfg(feature = "http")]
     pub(crate) async fn list(&self) -> SetAsideList {
         let mut nodes = self.cluster.live_nodes();
         nodes.sort();
@@ -47,11 +55,13 @@ impl SetAsideData {
     }
 
     /// Removes an entry for good. `None`: the node did not answer.
+    #[cfg(feature = "http")]
     pub(crate) async fn remove(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
         self.ask(node, Some(name.as_bytes()), REMOVE_WITHIN).await
     }
 
     /// Requests [`Self::answer`] from a node.
+    #[cfg(feature = "http")]
     async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodeName,

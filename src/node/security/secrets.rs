@@ -22,14 +22,17 @@ pub(crate) struct Secrets {
     tokens: Arc<[ArcSwapOption<Secret>; 4]>,
     tls: Option<Tls>,
     /// False if the token of the role `operate` is a generated one, or missing.
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     has_configured_token: bool,
     /// True if programs on this machine need no token.
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP interface reads it"))]
     is_open: bool,
     reloads: watch::Sender<()>,
 }
 
 /// One of the node's tokens that a client has presented.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg(feature = "http")]
 pub(crate) struct AcceptedToken {
     pub(crate) role: Role,
     /// The role's tokens at that time.
@@ -119,19 +122,23 @@ impl Secrets {
     }
 
     /// Returns the HTTP tokens of a role.
+    #[cfg(feature = "http")]
     pub(crate) fn tokens(&self, role: Role) -> Option<Arc<Secret>> {
         self.tokens[role as usize].load_full()
     }
 
+    #[cfg(feature = "http")]
     pub(crate) const fn has_configured_token(&self) -> bool {
         self.has_configured_token
     }
 
+    #[cfg(feature = "http")]
     pub(crate) const fn is_open(&self) -> bool {
         self.is_open
     }
 
     /// Waits until a reload has taken the token away from its role.
+    #[cfg(feature = "http")]
     pub(crate) async fn revoked(self, token: AcceptedToken) {
         let presented = token.tokens.accepted().nth(token.nth);
         let is_revoked =

@@ -8,6 +8,10 @@
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[cfg_attr(
+    not(feature = "http"),
+    expect(dead_code, unreachable_pub, reason = "only the HTTP interface exports and checks roles")
+)]
 pub enum Role {
     /// Allows sending messages and queries to entities, and watching their events. It gives no access to
     /// states or keys.
@@ -20,6 +24,7 @@ pub enum Role {
     Operate,
 }
 
+#[cfg(feature = "http")]
 impl Role {
     /// Returns whether this role permits everything that `other` does.
     pub fn includes(self, other: Self) -> bool {

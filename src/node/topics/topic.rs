@@ -16,6 +16,7 @@ use tumen_actors::node::Runtime;
 use tumen_actors::topics::{Exchange, SubscriptionEvent};
 use tumen_core::cluster::topics::{self, MESSAGE_LEN_MAX, PublishError, TOPIC_LEN_MAX};
 use tumen_core::encoding::{self, Encoding};
+#[cfg(feature = "http")]
 use tumen_core::topics::PublishReport;
 use tumen_core::{NodeBoot, NodeName};
 
@@ -100,6 +101,7 @@ impl ExchangeGate {
     }
 
     /// Publishes JSON. Each [`Topic`](crate::node::Topic) decodes it as a value of its type.
+    #[cfg(feature = "http")]
     pub(crate) async fn publish_json(
         &self,
         name: &str,
@@ -119,6 +121,7 @@ impl ExchangeGate {
 
 /// Receivers of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg(feature = "http")]
 pub(crate) enum PublishScope {
     All,
     Retained,

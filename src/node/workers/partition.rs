@@ -91,6 +91,7 @@ impl Partition {
     }
 
     /// Returns all partitions of the group `names`, by index. Each stores one name directory.
+    #[cfg(feature = "http")]
     pub(crate) fn of_names(view: LocalView<'_>) -> Vec<Self> {
         let count = view.snapshot().group(GroupId::Names).map_or(0, |group| group.spec.partitions);
         let ids = (0..count).map(|index| PartitionId { group: GroupId::Names, index });
@@ -123,6 +124,7 @@ impl Partition {
     }
 
     /// As [`Self::named`], and finds the directories of names too, such as `names-3`.
+    #[cfg(feature = "http")]
     pub(crate) fn or_directory(view: LocalView<'_>, name: &str) -> Result<Self> {
         Self::named(view, name).or_else(|unknown| {
             Self::of_names(view).into_iter().find(|directory| directory.name == name).ok_or(unknown)

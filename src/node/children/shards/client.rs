@@ -27,6 +27,7 @@ impl ShardClient {
     }
 
     /// Returns whether the cluster has this set, or this node declares it, with shards of this kind.
+    #[cfg(feature = "http")]
     pub(crate) fn has_set(&self, set: &Name, kind: &str) -> bool {
         match self.sets.get(set) {
             Some(known) => known.record.spec.kind.as_str() == kind,

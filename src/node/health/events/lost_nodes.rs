@@ -2,6 +2,7 @@
 //! nothing but this list connects its crashes.
 
 use std::collections::VecDeque;
+#[cfg(feature = "http")]
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,6 +10,7 @@ use tumen_core::NodeBoot;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 
+#[cfg(feature = "http")]
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 /// Each process is a series of a metric.
 const REMEMBERED_MAX: usize = 32;
@@ -33,6 +35,7 @@ impl LostNodes {
         self.0.drain(..self.0.len().saturating_sub(REMEMBERED_MAX));
     }
 
+    #[cfg(feature = "http")]
     pub(super) fn recent(&self) -> Vec<NodeBoot> {
         self.0.iter().filter(|(at, _)| at.elapsed() < REMEMBERED_FOR).map(|(_, boot)| boot.clone()).collect()
     }

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
+#[cfg(feature = "http")]
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,14 +12,17 @@ use tumen_actors::codec::{self, FRAME_LEN_MAX};
 use tumen_actors::replication::offline::RestoreMark;
 use tumen_actors::store::set_aside;
 use tumen_actors::task;
+#[cfg(feature = "http")]
 use tumen_core::NodeName;
 
 use super::SetAsideData;
+#[cfg(feature = "http")]
 use crate::node::membership::peer_query::PeerQuery;
 
 /// Maximum length of a piece, in bytes. It shares the data lane with calls.
 const PIECE_LEN: u64 = 1 << 20;
 /// Maximum wait for a node, whose disk may hang.
+#[cfg(feature = "http")]
 const RESPONSE_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
@@ -38,6 +42,7 @@ type PieceReply = Result<Option<FilePiece>, String>;
 
 /// Why a node did not read or mark an entry.
 #[derive(Debug, thiserror::Error)]
+#[cfg(feature = "http")]
 pub(crate) enum RestoreError {
     #[error("it did not answer, or runs a version before 0.1.6")]
     NoAnswer,
@@ -48,6 +53,7 @@ pub(crate) enum RestoreError {
 
 impl SetAsideData {
     /// Reads a piece of one of an entry's files. `None`: the entry has fewer files.
+    #[cfg(feature = "http")]
     pub(crate) async fn read(
         &self,
         node: &NodeName,
@@ -58,6 +64,7 @@ impl SetAsideData {
     }
 
     /// Notes in an entry that its rows were restored.
+    #[cfg(feature = "http")]
     pub(crate) async fn mark(
         &self,
         node: &NodeName,
@@ -67,6 +74,7 @@ impl SetAsideData {
         self.ask_for_restore(node, &Request { entry, step: Step::Mark(mark) }).await.map(drop)
     }
 
+    #[cfg(feature = "http")]
     async fn ask_for_restore(
         &self,
         node: &NodeName,

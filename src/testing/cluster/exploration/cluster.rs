@@ -28,6 +28,7 @@ type EndlessEffects = parking_lot::Mutex<BTreeSet<(String, String)>>;
 ///
 /// It has all the methods of a [`TestCluster`]. Call [`Self::end_faults`] before you call a method that injects another
 /// fault, because the cluster may not survive two faults at a time.
+#[cfg_attr(not(feature = "entities"), expect(dead_code, reason = "only entities store work"))]
 pub struct ExploredCluster {
     cluster: TestCluster,
     pub(super) saboteur: Arc<Saboteur>,

@@ -173,6 +173,7 @@ impl Saboteur {
     }
 
     /// Returns how many effects of this kind the entity has begun since the end of the faults.
+    #[cfg(feature = "entities")]
     pub(super) fn calm_effects(&self, entity: &str, effect: &str) -> u32 {
         self.state.lock().calm_effects.get(&(entity.to_owned(), effect.to_owned())).copied().unwrap_or(0)
     }

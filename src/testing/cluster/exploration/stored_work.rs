@@ -7,10 +7,8 @@ use tumen_core::entities::effects::is_effect;
 
 use super::cluster::ExploredCluster;
 use super::saboteur::CLOCK_LEAD_MAX_MS;
-use crate::admin::PendingEffect;
-use crate::admin::UndeliveredMessage;
+use crate::admin::{MessageBacklog, PendingEffect, UndeliveredMessage};
 use crate::error::Result;
-use crate::node::MessageBacklog;
 use crate::testing::cluster::CHECK_EVERY;
 
 /// Longest interval at which the wait checks again.

@@ -1,4 +1,4 @@
-//! The JSON of a node's events, for `GET /events`.
+//! The JSON of a node's events, for `GET /events` and for logs.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use tumen_core::cluster::health::Reason;
 use tumen_core::names::Name;
 use tumen_core::{NodeBoot, NodeName};
 
-use crate::http::shapes::{Event, Rejoined};
-use crate::node::{self, EventKind, PartitionRef};
+use super::cluster_event::{self, EventKind, PartitionRef};
+use crate::reports::events::{Event, Rejoined};
 use crate::text::text_of;
 
 impl From<&EventKind> for Event {
@@ -140,7 +140,7 @@ impl From<&EventKind> for Event {
     }
 }
 
-fn rejoined_shape(rejoined: &node::Rejoined) -> Rejoined {
+fn rejoined_shape(rejoined: &cluster_event::Rejoined) -> Rejoined {
     let names = |partitions: &[PartitionRef]| partitions.iter().map(|one| one.name.clone()).collect();
     Rejoined {
         away_ms: millis(rejoined.away),
