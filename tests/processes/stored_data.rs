@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tumen_harness::PATIENCE;
 
 use self::nodes::Nodes;
-use self::sets::{SETS, Set};
+use self::sets::{SETS, Set, UNRAISED};
 
 /// Runs `test` for each of these sets, three at a time. The threads have the names of the sets, so a panic shows its set.
 fn for_each(is_chosen: fn(&Set) -> bool, test: fn(&'static Set)) {
@@ -67,6 +67,19 @@ fn each_backup_restores() {
             set.assert_values(&nodes);
         },
     );
+}
+
+#[test]
+fn an_unraised_cluster_becomes_strong_unless_a_member_chooses_async() {
+    let set = SETS.iter().find(|set| set.name == UNRAISED).unwrap();
+    for (chosen, expected) in [(None, "strong"), (Some("async"), "async")] {
+        let mut nodes = Nodes::unpack(set);
+        if let Some(mode) = chosen {
+            nodes.set_variable(2, "TUMEN_MODE", mode);
+        }
+        nodes.start();
+        assert_eq!(nodes.get("/cluster").json()["mode"], expected);
+    }
 }
 
 /// Starts the nodes, and kills them once they have logged this many lines. Returns `true` if they were upgraded before that.

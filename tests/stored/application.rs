@@ -374,6 +374,94 @@ mod jobs {
     }
 }
 
+mod rooms {
+    use tumen::ChildSpec;
+    use tumen::names::Restart;
+
+    use super::*;
+
+    struct Room;
+
+    #[tumen::child("room")]
+    impl Room {
+        fn start(_: &mut ChildContext<Self>) -> Result<Self> {
+            Ok(Self)
+        }
+
+        async fn add_and_stop(&mut self, cx: &mut ChildContext<Self>, n: u64) -> Result<u64> {
+            let sum = cx.saved::<u64>()?.unwrap_or(0) + n;
+            cx.save(&sum).await?;
+            cx.stop();
+            Ok(sum)
+        }
+    }
+
+    struct Desk;
+
+    #[tumen::child("desk")]
+    impl Desk {
+        fn start(_: &mut ChildContext<Self>) -> Result<Self> {
+            Ok(Self)
+        }
+
+        /// Without a name, it chooses `lobby`.
+        #[http]
+        async fn book(&mut self, cx: &mut ChildContext<Self>, room: Option<String>, n: u64) -> Result<u64> {
+            let name = room.unwrap_or_else(|| "lobby".to_owned());
+            let spec = ChildSpec::new().restart(Restart::Transient);
+            cx.node_handle().get_or_spawn_child_with::<Room>(name, (), spec).await?.add_and_stop(n).await
+        }
+    }
+
+    pub(super) fn register(builder: Builder) -> Builder {
+        builder.register::<Room>().register::<Desk>().singleton::<Desk>("desk", ())
+    }
+}
+
+mod clinic {
+    use tumen::Schedule;
+
+    use super::*;
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Patient {
+        balance: u64,
+    }
+
+    #[tumen::entity("patient")]
+    impl Patient {
+        #[http]
+        fn deposit(&mut self, amount: u64) -> u64 {
+            self.balance += amount;
+            self.balance
+        }
+
+        /// While the file `stall` exists, it doesn't return from its nested call.
+        #[http]
+        async fn pay(&mut self, cx: &mut EntityContext<Self>, to: String, amount: u64) -> Result<u64> {
+            let balance = cx.entity::<Self>(to).deposit(amount).await?;
+            while Path::new("stall").exists() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            self.balance -= amount;
+            Ok(balance)
+        }
+
+        #[http]
+        fn admit(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+            cx.schedule("pulse", Schedule::cron_in("Europe/Berlin", "* * * * * *")).pulse()
+        }
+
+        fn pulse(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+            note(&format!("pulse {}", cx.key()))
+        }
+    }
+
+    pub(super) fn register(builder: Builder) -> Builder {
+        rooms::register(builder).register::<Patient>()
+    }
+}
+
 /// One record of an arbiter. Only one node uses it, and never concurrently.
 struct RecordFile(PathBuf);
 
@@ -429,6 +517,8 @@ async fn main() -> Result<()> {
         "games" => games::register,
         "sales" => sales::register,
         "jobs" => jobs::register,
+        "rooms" => rooms::register,
+        "clinic" => clinic::register,
         other => return Err(Error::rejected(format!("there is no program {other}"))),
     };
     register(builder).start().await?.run_until_signal().await

@@ -69,6 +69,7 @@ impl Nodes {
                 ("TUMEN_LABELS", "gpu".to_owned()),
             ];
             node.envs.extend(variables.map(|(name, value)| (name.to_owned(), value)));
+            node.envs.extend(set.cookie.map(|cookie| ("TUMEN_COOKIE".to_owned(), cookie.to_owned())));
             if count > 1 {
                 let mut others = addresses.clone();
                 others.remove(number);
@@ -78,7 +79,7 @@ impl Nodes {
         nodes
     }
 
-    fn set_variable(&mut self, number: usize, name: &str, value: impl std::fmt::Display) {
+    pub(super) fn set_variable(&mut self, number: usize, name: &str, value: impl std::fmt::Display) {
         self.cluster.node_mut(number).envs.push((name.to_owned(), value.to_string()));
     }
 

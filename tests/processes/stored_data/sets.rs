@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value as Json, json};
+use tumen_harness::{PATIENCE, check, wait_until};
 
 use super::nodes::Nodes;
 
@@ -15,6 +16,8 @@ pub(super) struct Set {
     pub(super) nodes: usize,
     pub(super) format: u32,
     pub(super) has_backup: bool,
+    /// The cookie that has sealed its copy in the arbiter.
+    pub(super) cookie: Option<&'static str>,
     /// Functions that assert the stored values.
     values: &'static [fn(&Nodes)],
     /// A method that adds its only parameter to a stored number and returns the sum: its path, and that parameter's name.
@@ -22,8 +25,21 @@ pub(super) struct Set {
 }
 
 const fn set(name: &'static str, program: &'static str, values: &'static [fn(&Nodes)]) -> Set {
-    Set { name, program, cluster: program, nodes: 1, format: 3, has_backup: true, values, counter: None }
+    Set {
+        name,
+        program,
+        cluster: program,
+        nodes: 1,
+        format: 3,
+        has_backup: true,
+        cookie: None,
+        values,
+        counter: None,
+    }
 }
+
+/// The set of a cluster that is still at version 0.1.14, in the default mode of that version.
+pub(super) const UNRAISED: &str = "0.2.0-unraised-store";
 
 const STORE: &[fn(&Nodes)] = &[settings, store, store_key];
 const LEDGER: &[fn(&Nodes)] = &[settings, ledger];
@@ -82,6 +98,17 @@ pub(super) static SETS: &[Set] = &[
     Set {
         has_backup: false,
         ..set("0.1.14-arbiter-killed", "jobs", &[settings, copy, |nodes| jobs(nodes, 1_736_105_538_445)])
+    },
+    Set {
+        counter: Some(("/entities/patient/ann/deposit", "amount")),
+        ..set("0.2.0-clinic", "clinic", &[settings, rooms, clinic])
+    },
+    Set { nodes: 3, ..set(UNRAISED, "store", STORE) },
+    Set {
+        has_backup: false,
+        cookie: Some("the-cookie-of-the-sealed-copy"),
+        counter: Some(("/children/desk/desk/book", "n")),
+        ..set("0.2.0-arbiter-sealed", "rooms", &[settings, copy, rooms])
     },
 ];
 
@@ -300,6 +327,30 @@ fn jobs(nodes: &Nodes, due_ms: u64) {
     (0..4).for_each(|index| nodes.wait_for_note(&format!("orders-{index} Some({})", 10 + index)));
     nodes.wait_for_note(&format!("report {due_ms}"));
     assert!(!nodes.notes().contains("None"), "{}", nodes.notes());
+}
+
+/// Each room is a child on demand that has stopped.
+fn rooms(nodes: &Nodes) {
+    for n in 1..4 {
+        assert_eq!(
+            nodes.call("/children/desk/desk/book", &json!({ "room": format!("room-{n}"), "n": 0 })),
+            10 * n
+        );
+    }
+}
+
+fn clinic(nodes: &Nodes) {
+    // The node was killed after the payment's nested call, and before the payment was stored. The backup is older.
+    let retried =
+        nodes.send("POST", "/entities/patient/payer/pay", Some("first"), r#"{"to":"doctor","amount":100}"#);
+    assert_eq!(retried.json(), 100);
+    assert_eq!(nodes.get("/entities/patient/doctor").json()["balance"], 100);
+    assert_eq!(nodes.get("/entities/patient/payer").json()["balance"], 900);
+
+    // A reminder without its cron expression would fire only once.
+    wait_until("the schedule repeats", PATIENCE, || {
+        check(nodes.notes().matches("pulse ann").count() > 1, || nodes.notes())
+    });
 }
 
 /// The fillers made the cluster write a part of its copy, and `last` is only in the head.
