@@ -108,11 +108,7 @@ impl Partition {
     }
 
     pub(super) fn calendar(&self) -> Calendar {
-        Calendar {
-            now: self.unix(),
-            allows_plans: self.router.routing_table().deriving_cluster().is_some(),
-            read_cron: self.records.kinds().per_node.read_cron.unwrap_or(|_| None),
-        }
+        Calendar { now: self.unix(), read_cron: self.records.kinds().per_node.read_cron.unwrap_or(|_| None) }
     }
 
     /// Rejects a call, unless it is a retry of a call that was already carried out.

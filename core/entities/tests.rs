@@ -5,17 +5,13 @@ use crate::time::UnixMillis;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn short_form(now: UnixMillis) -> Calendar {
-    Calendar { allows_plans: false, ..at(now.0) }
-}
-
 /// Its cron expressions are periods in milliseconds that count from 1970.
 fn at(now: u64) -> Calendar {
     let read_cron = |text: &str| {
         let period: u64 = text.parse().ok()?;
         Some(Box::new(move |time: u64| (time / period + 1) * period) as Cron)
     };
-    Calendar { now: UnixMillis(now), allows_plans: true, read_cron }
+    Calendar { now: UnixMillis(now), read_cron }
 }
 
 fn cron(expression: &str) -> ReminderRule {
@@ -56,46 +52,11 @@ fn the_stored_format_never_changes() {
 }
 
 #[test]
-fn a_repeating_reminder_keeps_its_rhythm_and_a_failing_one_backs_off() {
+fn a_repeating_reminder_keeps_its_rhythm() {
     let mut reminders = Reminders::default();
     reminders.set(UnixMillis(0), "tick", SECOND, true).unwrap();
-    reminders.handle_fired(short_form(UnixMillis(7300)));
+    reminders.handle_fired(at(7300));
     assert_eq!(reminders.first().unwrap().due, UnixMillis(8000));
-    reminders.set(UnixMillis(0), "tick", SECOND, false).unwrap();
-    let delays: Vec<u64> = (0..300)
-        .map(|_| {
-            reminders.handle_failed(short_form(UnixMillis(0)));
-            reminders.first().unwrap().due.0
-        })
-        .collect();
-    assert_eq!((&delays[..3], delays[299]), (&[1000, 2000, 4000][..], 300_000));
-}
-
-#[test]
-fn a_repeating_reminder_keeps_its_phase_through_any_failures_and_clock_jumps() {
-    let day = 86_400_000;
-    for period in [1, 200, 1000, 7001, 3_600_000, day, 31 * day] {
-        let mut reminders = Reminders::default();
-        let begun = 20_000 * day + 17;
-        reminders.set(UnixMillis(begun), "tick", Duration::from_millis(period), true).unwrap();
-        for step in 0..2000_u64 {
-            let due = reminders.first().unwrap().due.0;
-            let mut now = UnixMillis(due + step * step % 1500);
-            if step % 301 < 299 {
-                reminders.handle_failed(short_form(now));
-            } else {
-                reminders.handle_fired(short_form(now));
-                assert_eq!(reminders.first().unwrap().due.0 % period, begun % period, "{period} {step}");
-            }
-            if step % 97 == 0 {
-                now.0 -= 2 * period + step;
-                reminders.handle_clock_behind(now, short_form(now));
-            }
-            let due = reminders.first().unwrap().due;
-            assert!(now < due && due.0 <= now.0 + period, "{period} {step}");
-            assert!(reminders.scheduled_at().unwrap() <= now);
-        }
-    }
 }
 
 #[test]
@@ -179,8 +140,6 @@ fn setting_a_rule_again_neither_skips_a_run_nor_repeats_one() {
     }
     assert_eq!(runs, [500, 1000, 2000]);
 
-    let rejected = reminders.set_rule(short_form(UnixMillis(0)), "mail", Some("mail"), rule);
-    assert_eq!(rejected, Err(ReminderError::OldCluster));
     assert_eq!(reminders.take_turn(Calendar { read_cron: |_| None, ..at(3000) }), ReminderTurn::LacksCron);
 }
 

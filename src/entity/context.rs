@@ -166,7 +166,7 @@ impl<E: Entity> EntityContext<E> {
         subject: &dyn Fn() -> Option<u64>,
     ) -> Result<()> {
         self.check_not_deleted("a reminder")?;
-        let calendar = Calendar { now: self.scope.clock.unix(), allows_plans: true, read_cron };
+        let calendar = Calendar { now: self.scope.clock.unix(), read_cron };
         let replaced = self.find_reminder(schedules::name_of(stored)).map(|reminder| reminder.name.clone());
 
         let reminders = &mut self.scope.reminders;
@@ -254,12 +254,8 @@ pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
 }
 
 fn reminder_error(err: &ReminderError) -> Error {
-    // Reminders fire and deploys end, so these errors are temporary.
-    if matches!(err, ReminderError::TooMany | ReminderError::OldCluster) {
-        Error::runtime_rejection(err)
-    } else {
-        Error::invalid(err)
-    }
+    // Reminders fire, so this error is temporary.
+    if matches!(err, ReminderError::TooMany) { Error::runtime_rejection(err) } else { Error::invalid(err) }
 }
 
 /// Returns [`run_handler`] without its types.

@@ -145,8 +145,7 @@ mod tests {
         let item = noon().next_reminder(subject, reminders.first().unwrap());
 
         std::array::from_fn(|_| {
-            let due =
-                Calendar { now: reminders.first().unwrap().due, allows_plans: true, read_cron: |_| None };
+            let due = Calendar { now: reminders.first().unwrap().due, read_cron: |_| None };
             reminders.handle_failed(due);
             let id = Origin::of_stored(&item, reminders.first().unwrap()).unwrap().next_effect("charge", 1);
             reminders.handle_fired(due);

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! That is the [`short_form`]. An entry without a name belongs to the reminder before it, and is followed by that reminder's
-//! [`plan`], whose length stands in place of the period. A reminder gets a plan when it first needs one, once no member runs 0.1.14.
+//! [`plan`], whose length stands in place of the period. A reminder gets a plan when it first needs one.
 
 mod plan;
 mod sent;
@@ -101,11 +101,6 @@ pub enum ReminderError {
         "an entity has at most {REMINDERS_MAX} reminders; the reminder was not set; keep the times in the state, and set one reminder for the earliest"
     )]
     TooMany,
-    /// The reminder needs the long form.
-    #[error(
-        "an entity's schedule can have only a period until the cluster's version is 0.2.0; the schedule was not set; see `tumen cluster upgrade`"
-    )]
-    OldCluster,
     /// All dates of the cron expression have passed.
     #[error("the schedule was not set, because it would never run")]
     NoDate,
@@ -163,9 +158,6 @@ impl Reminders {
         let period_ms = millis(rule.period);
         if period_ms == 0 && rule.cron.is_none() {
             return Err(ReminderError::Period);
-        }
-        if rule.needs_plan() && !calendar.allows_plans {
-            return Err(ReminderError::OldCluster);
         }
 
         let previous = replaced.and_then(|name| self.get(name));
@@ -246,16 +238,13 @@ impl Reminders {
     pub fn handle_fired(&mut self, calendar: Calendar) {
         let Some(mut fired) = self.take_first().filter(Reminder::repeats) else { return };
         let now = calendar.now;
-        let planned = fired.change_plan(calendar, |progress, times| {
+        fired.change_plan(calendar, |progress, times| {
             progress.handle_ended(times, progress.due_ms());
             if progress.due_ms() <= now.0 {
                 progress.skip_missed(times, now.0);
                 progress.handle_ended(times, progress.due_ms());
             }
         });
-        if planned.is_none() {
-            fired.repeat_after(now);
-        }
         self.insert_unless_over(fired);
     }
 
@@ -270,9 +259,7 @@ impl Reminders {
     /// The handler of the first reminder failed. The reminder fires again after a growing delay.
     pub fn handle_failed(&mut self, calendar: Calendar) {
         let Some(mut failed) = self.take_first() else { return };
-        if failed.change_plan(calendar, |progress, _| progress.count_attempt(calendar.now.0)).is_none() {
-            failed.postpone(calendar.now);
-        }
+        failed.change_plan(calendar, |progress, _| progress.count_attempt(calendar.now.0));
         self.insert(failed);
     }
 
@@ -288,17 +275,13 @@ impl Reminders {
         let mut waits = false;
         for late in self.0.iter_mut().filter(|one| one.scheduled_at().is_some_and(|at| at > now)) {
             if late.plan.is_none() && late.period_ms == 0 {
-                late.move_back(since, now);
+                late.due = now;
                 continue;
             }
-            let planned = late.change_plan(calendar, |progress, times| {
+            waits |= late.change_plan(calendar, |progress, times| {
                 progress.adjust(times, since.0);
                 progress.is_clock_behind(times, now.0)
             });
-            match planned {
-                Some(is_behind) => waits |= is_behind,
-                None => late.move_back(since, now),
-            }
         }
         self.0.sort_by_key(|reminder| reminder.due);
         waits

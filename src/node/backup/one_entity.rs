@@ -173,7 +173,7 @@ impl Restorer {
         let now = self.partitions.runtime().lease_guard().clock().unix();
         let mut schedules = Vec::new();
         let mut origins = Vec::new();
-        for stored in reminders.skip_overdue(Calendar { now, allows_plans: false, read_cron }) {
+        for stored in reminders.skip_overdue(Calendar { now, read_cron }) {
             let name = schedule_name(&stored);
             let kept = present.iter().find(|it| schedule_name(&it.name) == name);
             let fate = match kept {

@@ -23,8 +23,6 @@ pub type Cron = Box<dyn Fn(u64) -> u64>;
 pub struct Calendar {
     /// The present time.
     pub now: UnixMillis,
-    /// True if every member can read the long form of a reminder.
-    pub allows_plans: bool,
     /// Reads a cron expression. It returns `None` if the program has no support for them.
     pub read_cron: fn(&str) -> Option<Cron>,
 }
@@ -90,26 +88,24 @@ impl ReminderRule {
 }
 
 impl Reminder {
-    /// Changes the progress, and moves the reminder to its next turn. Returns `None` if it has to keep the short form.
+    /// Changes the progress, and moves the reminder to its next turn.
     pub(super) fn change_plan<T>(
         &mut self,
         calendar: Calendar,
         change: impl FnOnce(&mut Progress, &ReminderTimes) -> T,
-    ) -> Option<T> {
-        if self.plan.is_none() && calendar.allows_plans {
-            let next_ms = self.regular_time().0;
-            let progress = Progress::between(next_ms.saturating_sub(self.period_ms.max(1)), next_ms);
-            let plan = Plan { changed_at: calendar.now, lateness_max_ms: u64::MAX, progress, cron: None };
-            self.plan = Some(Box::new(plan));
+    ) -> T {
+        let next_ms = self.regular_time().0;
+        let plan = self.plan.get_or_insert_with(|| {
             self.failures = 0;
-        }
+            let progress = Progress::between(next_ms.saturating_sub(self.period_ms.max(1)), next_ms);
+            Box::new(Plan { changed_at: calendar.now, lateness_max_ms: u64::MAX, progress, cron: None })
+        });
 
-        let plan = self.plan.as_mut()?;
         let times = plan.times(self.period_ms, calendar);
         let result = change(&mut plan.progress, &times);
         plan.changed_at = calendar.now;
         self.due = UnixMillis(plan.progress.ready_at(&times));
-        Some(result)
+        result
     }
 }
 
