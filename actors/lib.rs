@@ -35,7 +35,7 @@ pub mod crashes;
 pub mod extension;
 pub mod log_limit;
 pub mod maintenance_timer;
-pub(crate) mod migrations;
+pub mod migrations;
 pub mod names;
 pub mod node;
 pub mod node_supervisor;

@@ -2,5 +2,6 @@
 //! crate knows about them.
 
 mod kind_ids;
+pub mod message_ids;
 pub(crate) mod run_files;
 pub(crate) mod running_peers;

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::{ExportPart, encode_gap};
-use tumen_core::entities::messages::{DurableMessage, MessageLocation, Number};
+use tumen_core::entities::messages::{MessageLocation, Number};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::wire::{StableHasher, stable_hash};
 
+use crate::migrations::message_ids::with_id;
 use crate::table::{Scanned, Table, TableError};
 
 /// Size limit for the items in one part, in bytes. The last item may exceed it.
@@ -114,19 +115,6 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
         }
     }
     Ok(hasher.finish().max(1))
-}
-
-/// Returns a stored message together with its id, if it has one.
-pub fn with_id(table: &Table, location: MessageLocation, number: Number, sent_message: Bytes) -> Bytes {
-    if DurableMessage::id_in(&sent_message).is_some() {
-        return sent_message;
-    }
-
-    // 0.1.14 has stored the id separately. If it is unreadable, the message is still exported.
-    match table.item(location.id_collection(), &location.id_key(number)) {
-        Ok(Some(id)) => DurableMessage::with_id(sent_message, id.value()),
-        Ok(None) | Err(_) => sent_message,
-    }
 }
 
 /// Returns all parts of a partition's table, which must no longer change. Messages in the outbox are exported as

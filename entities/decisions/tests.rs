@@ -3,11 +3,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use tumen_core::entities::messages::requests::Receipt;
-use tumen_core::entities::messages::{DurableMessage, Fill, Number};
+use tumen_core::entities::messages::{DurableMessage, Fill, MESSAGE_LEN_MAX, MessageLocation, Number};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::{MonotonicTime, UnixMillis};
 
-use super::fill::FULL_LEN;
 use super::inbox::Inboxes;
 use super::outbox::Outbox;
 

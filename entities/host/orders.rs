@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use tumen_actors::calls::delivery::Delivery;
-use tumen_actors::calls::export_parts::with_id;
 use tumen_actors::codec;
+use tumen_actors::migrations::message_ids::with_id;
 use tumen_actors::table::Table;
 use tumen_core::entities::messages::requests::MessageCommand;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Number};

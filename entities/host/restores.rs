@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tumen_actors::calls::delivery::{Delivery, PendingReply};
 use tumen_actors::codec;
+use tumen_actors::migrations::message_ids::id_rows;
 use tumen_actors::table::Table;
 use tumen_core::SortedMap;
 use tumen_core::cluster::backup::restore::{Clear, Stage};
@@ -23,7 +24,7 @@ use crate::handlers::activations::Activations;
 use crate::handlers::batch::HandlerBatch;
 use crate::indexes::changes::IndexChanges;
 use crate::kind::index_functions;
-use crate::messages::store::{MessageEntry, MessageStore, id_rows};
+use crate::messages::store::{MessageEntry, MessageStore};
 use crate::partition::Partition;
 use crate::projections::writes::{self, Additions, Projections};
 use crate::replies::malformed;

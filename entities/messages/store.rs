@@ -9,15 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::calls::delivery::{Delivery, PendingReply};
-use tumen_actors::calls::export_parts::with_id;
+use tumen_actors::migrations::message_ids::{id_rows, with_id};
 use tumen_actors::replication::{LockedLog, NewKeys};
 use tumen_actors::table::{Table, TableError};
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::is_effect;
 use tumen_core::entities::messages::requests::Backlog;
-use tumen_core::entities::messages::{
-    DurableMessage, ID_PREFIX, MARKS, Marks, MessageLocation, Moves, Number,
-};
+use tumen_core::entities::messages::{DurableMessage, MARKS, Marks, MessageLocation, Moves, Number};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
@@ -437,12 +435,6 @@ impl Drop for MessageStore {
     fn drop(&mut self) {
         self.per_node.backlogs.remove(self.reporter);
     }
-}
-
-/// The rows in which 0.1.14 has stored the ids of the messages in the outbox and the inbox.
-pub(crate) fn id_rows(table: &Table) -> impl Iterator<Item = Row> + use<> {
-    let rows = table.items(MARKS, (Included(ID_PREFIX), Unbounded), false).flatten();
-    rows.take_while(|row| row.key().starts_with(ID_PREFIX))
 }
 
 /// Iterates over the messages in one collection from `start` on. Only delayed messages and dead letters can be on disk,

@@ -51,7 +51,7 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
 const CIRCLE_MAX: usize = 4;
 
 /// For each crate: the files that may import a module `migrations`, also that of another crate. They load values, or reject older nodes.
-const EDGES: [(&str, &str); 4] = [
+const EDGES: [(&str, &str); 5] = [
     (
         "core",
         "cluster/deploys/admission.rs cluster/deploys/kinds.rs names/children/shards.rs \
@@ -60,8 +60,12 @@ const EDGES: [(&str, &str); 4] = [
     ("storage", "journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "node/assembly.rs node/deploys/older_nodes.rs replication/store/loading.rs replication/store/offline/logs.rs \
+        "calls/export_parts.rs node/assembly.rs node/deploys/older_nodes.rs replication/store/loading.rs replication/store/offline/logs.rs \
          replication/store/setting_aside.rs replication/store/trimming.rs transport/opening.rs",
+    ),
+    (
+        "entities",
+        "host/one_entity/search.rs host/orders.rs host/restores.rs messages/delayed.rs messages/store.rs",
     ),
     ("src", "node/workers/message_names/keyed_calls.rs"),
 ];

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
-use tumen_actors::calls::export_parts::with_id;
+use tumen_actors::migrations::message_ids::with_id;
 use tumen_actors::table::{Table, TableError};
 use tumen_core::entities::backup::one_entity::Step;
 use tumen_core::entities::messages::{DurableMessage, ID_PREFIX, MessageLocation, Number};
