@@ -54,7 +54,7 @@ pub(crate) enum JsonError {
 /// The application's part of the HTTP API.
 #[derive(Default)]
 #[cfg_attr(
-    not(any(feature = "entities", feature = "http")),
+    not(any(feature = "entities", feature = "http", feature = "testing")),
     expect(dead_code, reason = "only entities have states and events")
 )]
 pub(crate) struct JsonInterface {
