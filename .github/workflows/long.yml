@@ -20,7 +20,7 @@ jobs:
           - deep marks
           - explored manual
           - macos packages guest
-          - portable restic
+          - lean portable restic
           - web nats
           - arbiters
           - upgrades
