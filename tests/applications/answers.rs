@@ -99,6 +99,7 @@ fn the_manifests_use_the_probe() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn pods_pass_their_probe_throughout_an_outage_of_the_arbiter() {
     for count in 1..=3 {
         let cluster = start(count).await;
@@ -119,6 +120,7 @@ async fn pods_pass_their_probe_throughout_an_outage_of_the_arbiter() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_last_pod_passes_its_probe_if_the_other_one_stops_during_the_outage() {
     for stopped in 0..2 {
         let cluster = start(2).await;
@@ -133,6 +135,7 @@ async fn the_last_pod_passes_its_probe_if_the_other_one_stops_during_the_outage(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_pod_that_is_cut_off_alone_fails_its_probe() {
     // The voter of two keeps its majority, and removes the other pod.
     for (count, place) in [(2, 0), (2, 1), (3, 0)] {
@@ -153,6 +156,7 @@ async fn a_pod_that_is_cut_off_alone_fails_its_probe() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_survivor_of_a_crash_passes_its_probe_throughout() {
     let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(setup).await;
     let pods = leader_first(&cluster, 2);

@@ -17,6 +17,7 @@ use crate::SECOND;
 use crate::clients::leader_first;
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_survivor_of_two_pods_continues_with_children_saved_state_and_schedules() {
     let cluster = start(2, |node| setup(node).arbiter_window(10 * SECOND)).await;
     cluster.node(0).start_child::<Job>("child", ()).await.unwrap();
@@ -40,6 +41,7 @@ async fn the_survivor_of_two_pods_continues_with_children_saved_state_and_schedu
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_new_pod_replaces_pods_behind_a_cut_and_they_join_it_later() {
     let cluster = start(2, |node| setup(node).arbiter_window(10 * SECOND)).await;
     // The first copy of the children takes a second.
@@ -104,6 +106,7 @@ async fn the_last_pod_releases_the_record() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn entities_are_given_up_only_by_an_operator() {
     let cluster = start(2, |node| setup(node).register::<Account>()).await;
     cluster.node(0).entity::<Account>("ann").add().await.unwrap();

@@ -46,6 +46,7 @@ async fn lose_primary(cluster: &TestCluster) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_failover_is_reported_until_an_operator_acknowledges_it() {
     // The primary is the leader with some seeds, and not with others.
     for seed in 1..=3 {
@@ -76,6 +77,7 @@ async fn a_failover_in_the_other_modes_is_not_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn planned_moves_and_graceful_stops_are_not_reported() {
     let cluster = start(1, Mode::Async).await;
     cluster.rolling_restart().await;

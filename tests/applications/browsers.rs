@@ -92,6 +92,7 @@ async fn outcome(cluster: &TestCluster, request: &str, headers: &[(&str, &str)])
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn hook_and_origins_open_only_the_messages_and_events_that_they_allow() {
     let cluster = TestCluster::new(1).seed(1).start(guarded).await;
     cluster.node(0).start_child::<Desk>("ann", ()).await.unwrap();
@@ -146,6 +147,7 @@ async fn a_node_without_a_token_stays_closed_to_pages_until_it_lists_them() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_hook_closes_the_routes_of_operators_on_a_node_without_a_token() {
     let cluster = TestCluster::new(1).seed(1).start(|node| shop(node).authorize(is_own)).await;
     for line in include_str!("../../src/http/openapi/operations.txt").lines().skip(1) {

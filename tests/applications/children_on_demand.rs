@@ -171,6 +171,7 @@ impl Job {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_child_that_ends_at_once_was_started() {
     let cluster = TestCluster::new(3).seed(1).start(|node| node.register::<Job>()).await;
     let node = cluster.node(0);

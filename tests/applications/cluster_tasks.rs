@@ -109,6 +109,7 @@ async fn an_isolated_node_drops_the_future_before_the_successor_begins() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_future_survives_an_election() {
     let (cluster, calls) = start(2, |node| node).await;
     while leader(&cluster) == host(&cluster, &calls) {
@@ -183,6 +184,7 @@ async fn health_names_a_task_that_keeps_failing() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn each_shard_runs_once_through_a_partition_and_a_resize() {
     let calls = Calls::default();
     let recorded = calls.clone();
@@ -211,6 +213,7 @@ async fn each_shard_runs_once_through_a_partition_and_a_resize() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_interrupted_or_failed_run_is_retried_with_its_due_time() {
     type Completed = Arc<Mutex<Vec<(SystemTime, u32)>>>;
 

@@ -87,6 +87,7 @@ async fn cost_of_children(waits: bool) -> (u64, u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn children_that_wait_in_their_start_cost_little_more_than_running_ones() {
     let (waiting, wakes) = cost_of_children(true).await;
     let (running, _) = cost_of_children(false).await;

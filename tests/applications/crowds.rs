@@ -182,6 +182,7 @@ async fn offer(rate: u32, seconds: std::ops::Range<u32>, call: impl AsyncFn(u32)
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn actors_that_share_a_declared_pool_keep_its_rate_from_the_start() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -198,6 +199,7 @@ async fn actors_that_share_a_declared_pool_keep_its_rate_from_the_start() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_last_resort_lets_an_undeclared_pool_recover() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -216,6 +218,7 @@ async fn the_last_resort_lets_an_undeclared_pool_recover() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_import_through_its_own_pool_costs_the_other_callers_of_its_method_nothing() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -228,6 +231,7 @@ async fn an_import_through_its_own_pool_costs_the_other_callers_of_its_method_no
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn long_polls_that_begin_together_get_no_later_one_rejected() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -243,6 +247,7 @@ async fn long_polls_that_begin_together_get_no_later_one_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_nearly_full_pool_answers_again_after_a_hang() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -258,6 +263,7 @@ async fn a_nearly_full_pool_answers_again_after_a_hang() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn handlers_with_two_calls_keep_the_rate_of_a_declared_pool() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -279,6 +285,7 @@ async fn a_service_that_turns_slow_gets_no_call_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_overloaded_actor_rejects_new_work_before_begun_work() {
     let cluster = start().await;
     let node = cluster.node(0);
@@ -294,6 +301,7 @@ async fn an_overloaded_actor_rejects_new_work_before_begun_work() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_limit_rejects_too_many_transfers_before_their_debit() {
     let cluster = start().await;
     let node = cluster.node(0);

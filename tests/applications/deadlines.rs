@@ -74,6 +74,7 @@ async fn offer<'a>(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_overloaded_actor_keeps_its_rate_and_rejects_the_rest_at_once() {
     for_each_actor!(|actor| {
         let actor = actor.within(SECOND);
@@ -97,6 +98,7 @@ async fn an_overloaded_actor_keeps_its_rate_and_rejects_the_rest_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn slow_calls_of_the_past_get_no_call_rejected() {
     for_each_actor!(|actor| {
         actor.pause(1000).await.unwrap();
@@ -109,6 +111,7 @@ async fn slow_calls_of_the_past_get_no_call_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_hasty_lookup_gets_no_patient_job_rejected() {
     for_each_actor!(|actor| {
         let patient = actor.within(60 * SECOND);
@@ -189,6 +192,7 @@ async fn quick_casts_among_slow_ones_get_no_call_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn casts_that_have_turned_quick_get_no_call_rejected() {
     for_each_actor!(with casts |actor| {
         (0..10).for_each(|_| actor.cast().long(1).unwrap());
@@ -232,6 +236,7 @@ async fn a_method_has_its_deadline_unless_the_reference_has_one() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn only_a_method_that_ends_with_its_caller_is_skipped() {
     for_each_actor!(|actor| {
         timeout(250 * MILLI, join_all((0..20).map(|number| actor.optional(number)))).await.unwrap_err();
@@ -280,6 +285,7 @@ async fn the_callers_of_a_lost_node_have_gone() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_handler_that_did_not_wait_sees_the_loss_until_the_node_returns() {
     for is_killed in [true, false] {
         let cluster = start(3).await;

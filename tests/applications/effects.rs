@@ -146,6 +146,7 @@ async fn a_stop_delays_nobody_while_effects_wait() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn nodes_that_stop_one_shortly_after_the_other_keep_the_result_of_an_effect() {
     for gap in [0, 100, 1000] {
         let bank = Bank::default();
@@ -167,6 +168,7 @@ async fn nodes_that_stop_one_shortly_after_the_other_keep_the_result_of_an_effec
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_interrupted_effect_that_waits_for_the_clock_is_reported() {
     let cluster = TestCluster::new(3).seed(1).start(Bank::default().shop()).await;
     order(&cluster, 1).place(vec![Card::Takes(2)]).await.unwrap();
@@ -199,6 +201,7 @@ async fn an_effect_that_outlasts_the_stop_time_is_repeated_under_its_id() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn through_random_faults_each_effect_that_ran_has_one_result() {
     let bank = Bank::default();
     let shop = bank.shop();

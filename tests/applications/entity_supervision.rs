@@ -207,6 +207,7 @@ async fn failing_activations_are_named_and_no_failure_reaches_a_neighbour() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_handler_never_runs_beside_that_of_the_next_primary() {
     let cluster = start(3).await;
     let call = begin_job(caller(&cluster), 200).await;

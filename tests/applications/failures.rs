@@ -305,6 +305,7 @@ async fn a_query_that_calls_or_casts_may_have_changed_something() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn no_text_of_a_user_decides_anything() -> Result<()> {
     let cluster = start().await;
     let mut runner = TestRunner::deterministic();
@@ -498,6 +499,7 @@ async fn a_rejection_after_a_cast_has_its_released_variant() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_rejection_covers_all_that_its_handler_has_done() {
     let cluster = start().await;
     for step in [Step::Read, Step::Try] {

@@ -149,6 +149,7 @@ async fn many_small_bodies_in_chunks_are_all_accepted() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn large_bodies_share_the_memory_limit_and_never_wait_for_each_other() {
     let (_cluster, http) = start().await;
     for _ in 0..2 {
@@ -163,6 +164,7 @@ async fn large_bodies_share_the_memory_limit_and_never_wait_for_each_other() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn bodies_that_stall_hold_only_what_they_sent_and_not_for_ever() {
     let (_cluster, http) = start().await;
     let stalled = join_all((0..40).map(|_| send_invalid(&http, 8, 20 * SECOND)));

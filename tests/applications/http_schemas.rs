@@ -311,6 +311,7 @@ async fn schemas_allow_what_the_node_accepts_and_returns_and_exclude_wrong_types
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn no_depth_of_a_body_ends_the_node() {
     let (_cluster, http, _) = start().await;
     let nested = |open: &str, inner: &str, close: &str, depth| {

@@ -59,6 +59,7 @@ async fn stay_away(cluster: &TestCluster, seconds: u32) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn only_a_user_or_the_retention_deletes_the_state_of_an_idle_child() {
     let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let node = cluster.node(0);

@@ -114,6 +114,7 @@ async fn run_by_hand(cluster: &TestCluster) -> RunOutcome {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_deploy_changes_the_form_and_a_rollback_finds_the_saved_state() {
     let (cluster, world) = start(3, SHARDED).await;
     assert_eq!(world.running(), 4);
@@ -135,6 +136,7 @@ async fn a_deploy_changes_the_form_and_a_rollback_finds_the_saved_state() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_pod_with_another_form_passes_the_rollout_probe() {
     for (before, after) in [(SHARDED, SINGLETON), (SINGLETON, SHARDED)] {
         let world = World::default();
@@ -160,6 +162,7 @@ async fn a_pod_with_another_form_passes_the_rollout_probe() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_run_in_progress_finishes_during_a_stop() {
     let (cluster, world) = start(3, |node| HOURLY(node).stop_deadline(60 * SECOND)).await;
     world.with(|state| state.run_takes = 30 * SECOND);
@@ -204,6 +207,7 @@ async fn a_run_that_is_aborted_at_its_last_attempt_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_failing_job_is_reported_through_restarts_until_a_manual_run_succeeds() {
     let (cluster, world) = start(3, HOURLY).await;
     world.with(|state| state.error = Some("no password"));
@@ -262,6 +266,7 @@ async fn a_manual_run_waits_for_the_present_one_and_shifts_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_history_is_bounded_and_a_run_costs_two_writes() {
     let (cluster, world) = start(1, |node| node.scheduled_task("job", SECOND, report)).await;
     let name = tumen::names::Name::new("job").unwrap();
@@ -283,6 +288,7 @@ async fn the_history_is_bounded_and_a_run_costs_two_writes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_pause_survives_a_deploy_and_a_restart_of_all_pods() {
     let world = World::default();
     let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(setup(&world, SHARDED)).await;
@@ -318,6 +324,7 @@ async fn the_history_of_an_endless_job_names_each_exit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn only_an_undeclared_job_is_removed_with_the_state_of_all_its_forms() {
     let (cluster, world) = start(3, SHARDED).await;
     deploy(&cluster, &world, SINGLETON).await;
@@ -335,6 +342,7 @@ async fn only_an_undeclared_job_is_removed_with_the_state_of_all_its_forms() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn every_way_to_stop_a_job_is_one_pause_that_keeps_its_state() {
     let (cluster, world) = start(3, SINGLETON).await;
     cluster.any_node().terminate_child("job").await.unwrap();
@@ -353,6 +361,7 @@ async fn every_way_to_stop_a_job_is_one_pause_that_keeps_its_state() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_run_beyond_its_time_limit_is_aborted_and_retried() {
     let (cluster, world) = start(3, |node| HOURLY(node).task_run_within("job", 60 * SECOND)).await;
     world.with(|state| state.run_takes = HOUR);
@@ -369,6 +378,7 @@ async fn a_run_beyond_its_time_limit_is_aborted_and_retried() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_first_run_happens_when_the_job_is_first_declared_and_after_no_deploy() {
     const EAGER: Declare =
         |node| node.scheduled_task("job", Schedule::every(HOUR).first_run_immediately(), report);
@@ -392,6 +402,7 @@ impl Invoices {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_key_of_a_run_lasts_while_the_run_is_retried() {
     async fn bill(cx: TaskContext<ScheduledRun>) -> Result<()> {
         let key = tumen::IdempotencyKey::new(cx.scheduled_run().id()).unwrap();

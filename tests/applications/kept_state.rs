@@ -338,6 +338,7 @@ impl Lingering {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_tree_that_is_still_ending_deletes_no_restored_state() {
     // At each of these times another level is in its hook.
     for delay in [1, 3, 5] {

@@ -241,6 +241,7 @@ async fn a_node_without_a_lease_sends_no_kept_reply() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn too_many_callers_are_rejected_until_some_have_given_up() {
     for_worker_and_child(async |it| {
         let calls: Vec<_> = (0..8192).map(|_| it.ask(0, Ask::Wait)).collect();

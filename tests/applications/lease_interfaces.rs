@@ -21,6 +21,7 @@ fn assert_lease(cluster: &TestCluster, length: Duration, reason: LeaseReason) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_program_sets_the_lease_and_returns_it_to_automatic() {
     let cluster = TestCluster::new(3).seed(1).start(|node| node.lease(3 * SECOND / 2)).await;
     let node = cluster.node(1);

@@ -236,6 +236,7 @@ async fn a_holder_reaches_an_actor_that_waits_for_its_permit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_stop_does_not_wait_for_permits_and_loses_no_sent_message() {
     let cluster = start(3, Limit::concurrent(1)).await;
     let node = cluster.node(0);

@@ -105,6 +105,7 @@ async fn a_release_without_entities_names_their_loss_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_recreate_names_the_loss_even_with_permission() {
     for (pods, stagger) in [(1, 0), (3, 0), (2, 2)] {
         let cluster = start(pods, |node| with_data(node).arbiter_may_lose_data(true)).await;

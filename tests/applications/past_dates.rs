@@ -74,6 +74,7 @@ fn assert_runs(expected: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_last_run_of_a_downtime_is_made_up_once() {
     for (times, run) in [(ONCE, "patient 1"), ("CRON_TZ=Europe/Berlin 0 1-3 1 1 1 * 2029-2030", "patient 3")]
     {

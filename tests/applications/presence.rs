@@ -125,6 +125,7 @@ async fn an_entry_with_an_unreadable_value_is_still_online() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_starting_node_is_ready_only_with_all_entries() {
     let cluster = start(3).await;
     let crowd = cluster.node(0).presence::<String>("crowd").unwrap();

@@ -58,6 +58,7 @@ async fn purge(cluster: &TestCluster, query: &str) -> ClusterPurge {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_repeated_key_neither_returns_deleted_data_nor_runs_again() {
     let cluster = start().await;
     assert_eq!(call(&cluster, "ann/complain").await, (422, true));

@@ -160,6 +160,7 @@ async fn release(cluster: &TestCluster) -> Vec<usize> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn each_receiver_of_casts_gets_a_share_on_each_way() {
     let cluster = start().await;
     let press = host(&cluster.node(0)).await;

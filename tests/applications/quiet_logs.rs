@@ -34,6 +34,7 @@ async fn log_after_killing(followers: usize, filter: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_dead_peer_causes_only_a_few_lines() {
     let log = log_after_killing(1, "info").await;
     assert!(log.lines().count() <= 12, "{log}");

@@ -66,6 +66,7 @@ async fn given_up_of(count: usize, is_broken: bool) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn children_that_overload_an_entity_in_their_starts_all_return() {
     assert_eq!(given_up_of(120, false).await, 0);
     assert!(REFUSALS.get() > 0);

@@ -178,6 +178,7 @@ async fn host(node: &Node, number: u64) -> HostedActor<Number> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_returning_node_claims_its_free_names_and_reports_taken_ones() {
     let faults: [fn(&TestCluster, usize); 2] = [TestCluster::freeze, |cluster, away| cluster.split(&[away])];
     for (nodes, away) in [(3, 0), (4, 3)] {
@@ -220,6 +221,7 @@ async fn a_returning_node_claims_its_free_names_and_reports_taken_ones() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_returning_node_keeps_its_groups_topics_and_monitors() {
     let cluster = TestCluster::new(3).seed(3).start(|node| setup(node).partitions(2)).await;
     let other = cluster.node(0);

@@ -115,6 +115,7 @@ async fn reports(cluster: &TestCluster) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_rolling_deploy_that_renames_a_kind_stops_at_its_first_node() {
     for storage in ["disk", "empty disk", "memory"] {
         let builder = if storage == "memory" { TestCluster::new(3) } else { TestCluster::new(3).disks() };
@@ -139,6 +140,7 @@ async fn a_rolling_deploy_that_renames_a_kind_stops_at_its_first_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn no_node_starts_with_a_renamed_kind_after_all_were_killed() {
     let cluster = TestCluster::new(3).seed(1).disks().start(|node| accounts(node).partitions(1)).await;
     // The only write isn't even known to be committed when the nodes exit.
@@ -175,6 +177,7 @@ async fn a_replicated_worker_cannot_be_replaced_either() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn adding_and_removing_kinds_and_all_rollbacks_need_no_declaration() {
     for builder in [TestCluster::new(3).disks(), TestCluster::new(3).arbiter()] {
         let cluster = builder.seed(1).start(|node| node.register::<Cart>()).await;
@@ -197,6 +200,7 @@ async fn adding_and_removing_kinds_and_all_rollbacks_need_no_declaration() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_history_of_kinds_outlives_a_restart_of_all_nodes() {
     let cluster = TestCluster::new(3).seed(1).disks().start(|node| node.register::<Cart>()).await;
     deploy(&cluster, accounts).await;
@@ -209,6 +213,7 @@ async fn the_history_of_kinds_outlives_a_restart_of_all_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn health_reports_the_data_of_removed_kinds_until_it_is_deleted() {
     for builder in [TestCluster::new(3), TestCluster::new(3).disks()] {
         let cluster = builder.seed(1).start(|node| stock(accounts(node))).await;
@@ -243,6 +248,7 @@ async fn health_reports_the_data_of_removed_kinds_until_it_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_program_without_any_entity_names_only_the_kinds_that_still_have_data() {
     for builder in [TestCluster::new(3), TestCluster::new(3).disks()] {
         let cluster = builder.seed(1).start(|node| customers(accounts(node))).await;

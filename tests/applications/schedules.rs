@@ -138,6 +138,7 @@ async fn days_pass_for_children_whose_nodes_have_no_replica_of_their_directories
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_run_on_a_node_that_is_cut_off_is_repeated_with_its_id() {
     CONDUCT.set(Conduct::Takes(2 * SECOND));
     let (cluster, begun) = start(3, MINUTE).await;

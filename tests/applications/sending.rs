@@ -90,6 +90,7 @@ async fn a_failing_receiver_gets_its_messages_again_and_holds_up_nobody() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_message_that_its_receiver_does_not_know_waits_for_the_deploy() {
     let cluster = TestCluster::new(3).seed(5).start(desks).await;
     cluster.deploy(|node| desks_of(node, true));

@@ -78,6 +78,7 @@ async fn tree(cluster: &TestCluster, query: &str) -> ClusterTree {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_operator_resizes_purges_and_removes_a_set() {
     let cluster = start().await;
     let (_, list) = send(&cluster, "GET /cluster/shards", "").await;
@@ -144,6 +145,7 @@ async fn a_client_calls_a_shard_by_key_or_index_and_only_an_operator_changes_the
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_tree_lists_shards_below_their_set_with_the_stuck_one_first() {
     let cluster = start().await;
     cluster.node(0).shard_at::<Reader>("orders", 10).cast().hang().unwrap();

@@ -105,6 +105,7 @@ async fn a_write_does_not_wait_for_the_fsync_of_another_writer() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_power_cut_between_overlapping_fsyncs_loses_no_acknowledged_write() {
     let cluster = start_slow().await;
     let mut acknowledged = [0; 3];

@@ -100,6 +100,7 @@ async fn a_stuck_handler_is_reported_and_an_operator_restarts_its_child_whatever
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_handler_never_runs_beside_its_successor() {
     for is_frozen in [true, false] {
         let cluster = TestCluster::new(3).seed(7).start(setup).await;

@@ -115,6 +115,7 @@ const PATHS: [&str; 6] = [
 ];
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn calls_to_each_sort_of_actor_are_measured_and_then_forgotten() {
     let cluster = start(3).await;
     call_in_pairs(&cluster, &PATHS, 60, 30).await;
@@ -208,6 +209,7 @@ async fn a_handler_counts_while_it_runs() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_hot_entity_and_a_slow_one_stand_out_among_more_than_the_tables_hold() {
     let cluster = start(1).await;
     let node = cluster.node(0);
@@ -229,6 +231,7 @@ async fn a_hot_entity_and_a_slow_one_stand_out_among_more_than_the_tables_hold()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn every_overloaded_actor_is_listed_counted_and_named_in_its_rejections() {
     let cluster = start(1).await;
     let responses = call_in_pairs(&cluster, &PATHS, 120, 200).await;
@@ -251,6 +254,7 @@ async fn every_overloaded_actor_is_listed_counted_and_named_in_its_rejections() 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_node_is_as_full_as_its_declared_pool() {
     let cluster = start(1).await;
     for _ in 0..60 {

@@ -99,6 +99,7 @@ async fn an_address_that_the_index_would_reject_fails_at_the_first_step() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn users_who_compete_during_faults_share_no_address_and_leak_none() {
     let setup = |node: tumen::Builder| node.partitions(4).register::<Email>().register::<User>();
     let cluster = &TestCluster::new(3).seed(1).handlers_twice().start(setup).await;

@@ -136,6 +136,7 @@ async fn a_wait_returns_the_first_committed_result() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_wait_returns_none_at_its_deadline() {
     let cluster = start(2).await;
     let (_, order) = elsewhere(&cluster, "a");
@@ -197,6 +198,7 @@ async fn a_deletion_ends_a_wait() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_wait_that_was_cut_off_learns_of_a_result_and_of_a_deletion() {
     let cluster = start(5).await;
     let orders = ["kept", "deleted"].map(|key| cluster.node(0).entity::<Order>(key));
@@ -250,6 +252,7 @@ async fn a_wait_continues_through_a_move_and_a_failover() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn waits_are_neither_failures_nor_load() {
     let cluster = start(7).await;
     let (_, order) = elsewhere(&cluster, "a");
@@ -280,6 +283,7 @@ async fn waits_are_neither_failures_nor_load() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_entity_rejects_too_many_different_waits() {
     let cluster = TestCluster::new(1).seed(8).start(shop).await;
     let order = cluster.node(0).entity::<Order>("a").within(LONG);
@@ -299,6 +303,7 @@ async fn an_entity_rejects_too_many_different_waits() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_route_answers_202_until_there_is_a_result() {
     let cluster = start(10).await;
     let (node, order) = elsewhere(&cluster, "a");

@@ -29,6 +29,7 @@ async fn a_reader_does_not_take_the_events_of_a_new_entity_for_those_of_a_delete
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_deploy_that_keeps_fewer_events_drops_the_oldest() {
     let cluster = TestCluster::new(3).seed(5).start(tickers::<100_000>).await;
     cluster.node(0).entity::<Long>("a").call(Tick(1500)).await.unwrap();

@@ -80,6 +80,7 @@ async fn a_full_line_rejects_or_lets_the_sender_wait() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn casts_are_as_fast_as_64_concurrent_calls() {
     let (cluster, sender) = start().await;
     cluster.set_latency(SECOND / 1000);

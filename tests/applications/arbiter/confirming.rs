@@ -9,6 +9,7 @@ use super::{Job, SECOND, TRACES, WINDOW, assert_reason, draw, replaced_within, s
 use crate::clients::leader_first;
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_crash_right_after_an_acknowledgement_loses_nothing() {
     for pods in 1..=3 {
         drop(TRACES.take());
@@ -69,6 +70,7 @@ async fn concurrent_changes_of_two_pods_never_overfill_the_copy() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_save_fails_with_the_stores_answer_while_the_copy_is_not_written() {
     let cluster = start(1, |node| setup(node).arbiter_window(60 * SECOND)).await;
     cluster.node(0).put_meta("gone", &1).await.unwrap();
@@ -115,6 +117,7 @@ async fn a_full_copy_rejects_what_would_grow_it_until_a_deletion() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_deletion_in_an_overfull_copy_survives_a_crash() {
     let own = super::keeping::Own::keeping(8000);
     let cluster = own.start().await;
@@ -172,6 +175,7 @@ async fn an_overfull_copy_gets_all_changes_once_they_fit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_caller_node_waits_for_the_copy_too() {
     let long_window = |node| setup(node).arbiter_window(60 * SECOND);
     let cluster = start(2, long_window).await;
@@ -194,6 +198,7 @@ async fn a_caller_node_waits_for_the_copy_too() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_accepted_loss_of_directories_loses_no_acknowledged_change() {
     let cluster = start(5, setup).await;
     cluster.deploy(|node| setup(node).weight(0));

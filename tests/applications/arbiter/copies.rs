@@ -106,6 +106,7 @@ async fn metric(cluster: &TestCluster, name: &str) -> f64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_survivor_wins_over_the_copy_of_an_earlier_cluster() {
     for restores_record in [true, false] {
         drop(super::TRACES.take());
@@ -242,6 +243,7 @@ async fn a_last_copy_that_fails_makes_the_stop_fail() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn written_bytes_follow_the_changes() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;
@@ -267,6 +269,7 @@ async fn written_bytes_follow_the_changes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_crash_after_any_write_leaves_the_former_copy_or_the_next() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;
@@ -296,6 +299,7 @@ async fn a_crash_after_any_write_leaves_the_former_copy_or_the_next() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn no_head_names_an_overwritten_part_while_two_pods_write() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;
@@ -367,6 +371,7 @@ async fn the_copy_is_whole_after_a_stop_and_soon_after_a_takeover() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_copy_is_erased_once_all_members_have_it_turned_off() {
     let cluster = start(1, setup).await;
     let expected = fill(&cluster, 4).await;
@@ -406,6 +411,7 @@ async fn a_part_that_fails_is_erased_later() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_former_copy_outlasts_the_next_cluster_and_can_be_restored() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;
@@ -434,6 +440,7 @@ async fn a_former_copy_outlasts_the_next_cluster_and_can_be_restored() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_former_copy_without_a_place_waits_for_the_operator() {
     let arbiter = Watched::default();
     let cluster = arbiter.start().await;

@@ -107,6 +107,7 @@ pub(super) fn noise(cluster: &TestCluster, len: usize) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn orderly_stops_of_all_pods_lose_nothing() {
     for (pods, stagger) in [(1, 0), (2, 0), (3, 0), (3, 30), (2, 2000)] {
         drop(super::TRACES.take());
@@ -205,6 +206,7 @@ async fn founders_that_die_during_the_restore_leave_the_copy_whole() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_stale_leader_neither_overwrites_the_copy_nor_continues_without_it() {
     for does_stop in [true, false] {
         drop(super::TRACES.take());
@@ -370,6 +372,7 @@ async fn a_resized_set_returns_with_its_count_and_its_saved_state() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_directory_that_does_not_serve_is_critical_on_every_node() {
     let own = Own::keeping(1 << 20);
     let cluster = own.start().await;

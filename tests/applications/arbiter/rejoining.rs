@@ -56,6 +56,7 @@ async fn wait_until_left(cluster: &TestCluster, pod: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_pod_that_stops_while_it_rejoins_hands_over_and_delivers_its_casts() {
     let (cluster, replaced, _) = take_over().await;
     cluster.set_latency(Duration::from_millis(2));
@@ -72,6 +73,7 @@ async fn a_pod_that_stops_while_it_rejoins_hands_over_and_delivers_its_casts() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_voter_hands_over_to_a_pod_that_reconnects_during_its_stop() {
     for cut_ms in (2000..3200).step_by(100) {
         drop(TRACES.take());
@@ -92,6 +94,7 @@ async fn a_voter_hands_over_to_a_pod_that_reconnects_during_its_stop() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_rejoining_pod_continues_alone_if_the_survivor_stops() {
     for delay_ms in [0, 2, 4, 8, 16, 50] {
         let (cluster, replaced, survivor) = take_over().await;
@@ -112,6 +115,7 @@ async fn a_rejoining_pod_continues_alone_if_the_survivor_stops() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_late_configuration_of_another_cluster_does_not_block_the_next_one() {
     for must_lead in [false, true] {
         let (cluster, replaced, survivor) = take_over().await;
@@ -136,6 +140,7 @@ async fn a_late_configuration_of_another_cluster_does_not_block_the_next_one() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_casts_of_a_replaced_pod_arrive_in_order_after_it_rejoins() {
     let (cluster, replaced, _) = take_over().await;
     let sink = cluster.node(replaced).child::<Sink>("sink");

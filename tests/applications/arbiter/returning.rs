@@ -100,16 +100,19 @@ async fn nothing_returns(storage: Storage, absence: Absence) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_pod_that_returns_brings_nothing_back_that_its_successor_has_deleted() {
     nothing_returns(Storage::Copy, Absence::Frozen).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn neither_does_a_pod_in_the_mode_sync() {
     nothing_returns(Storage::Memory, Absence::Frozen).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn neither_does_a_node_with_a_disk() {
     nothing_returns(Storage::Disks, Absence::Frozen).await;
     nothing_returns(Storage::Disks, Absence::Killed).await;
@@ -142,12 +145,14 @@ async fn late_changes_are_preserved(storage: Storage, absence: Absence) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn what_only_a_frozen_node_knew_goes_to_a_former_copy() {
     late_changes_are_preserved(Storage::Memory, Absence::Frozen).await;
     late_changes_are_preserved(Storage::Disks, Absence::Frozen).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn what_only_a_disk_has_goes_to_a_former_copy() {
     late_changes_are_preserved(Storage::Disks, Absence::Killed).await;
 }

@@ -88,11 +88,13 @@ async fn a_stale_voter_adopts_the_copy_of_its_successors(pods: usize, successors
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_voter_of_two_pods_returns_after_two_successors_have_died() {
     a_stale_voter_adopts_the_copy_of_its_successors(2, 2).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_majority_of_three_pods_returns_after_its_successor_has_died() {
     a_stale_voter_adopts_the_copy_of_its_successors(3, 1).await;
 }
@@ -120,6 +122,7 @@ async fn a_recovery_by_an_operator_adopts_the_successors_configuration_too() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_pod_that_misses_a_restore_of_the_store_preserves_its_data() {
     for successor_dies in [false, true] {
         drop(super::TRACES.take());
@@ -157,6 +160,7 @@ async fn a_pod_that_misses_a_restore_of_the_store_preserves_its_data() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_restored_copy_of_an_earlier_cluster_is_preserved() {
     for voter_dies in [false, true] {
         drop(super::TRACES.take());
@@ -190,6 +194,7 @@ async fn a_restored_copy_of_an_earlier_cluster_is_preserved() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn an_isolated_voter_acknowledges_nothing_that_its_successor_misses() {
     let cluster = start(2, |node| setup(node).arbiter_window(10 * SECOND)).await;
     let voter = leader_first(&cluster, 2)[0];
@@ -209,6 +214,7 @@ async fn an_isolated_voter_acknowledges_nothing_that_its_successor_misses() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_voter_continues_without_a_dead_pod_as_soon_as_the_arbiter_consents() {
     let cluster = start(2, |node| setup(node).arbiter_window(60 * SECOND)).await;
     let nodes = leader_first(&cluster, 2);
@@ -316,6 +322,7 @@ async fn a_record_without_ancestors_still_lets_the_later_copy_win() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn nodes_that_have_lost_their_disks_report_that_nothing_serves() {
     let cluster = TestCluster::new(3).seed(1).disks().start(|node| node.partitions(2)).await;
     cluster.kill_all().await;

@@ -221,6 +221,7 @@ fn bare(nth: u64) -> Value {
 const NONE: [&str; 0] = [];
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn unknown_data_follows_a_job_between_any_two_places() {
     for job in [with_id, with_name, bare] {
         let cases = pairs_of_places().map(|(from, to)| Case {
@@ -233,6 +234,7 @@ async fn unknown_data_follows_a_job_between_any_two_places() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_job_that_changes_on_its_way_is_recognised_or_rejected() {
     let cases = || pairs_of_places().map(|(from, to)| case(&[from], &[Take(from), Grow, Put(to)]));
     assert_eq!(refused_of(cases(), with_id).await, NONE);
@@ -241,6 +243,7 @@ async fn a_job_that_changes_on_its_way_is_recognised_or_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_job_that_takes_the_place_of_another_one_keeps_its_own_data() {
     let cases = || {
         let indexes = [Take(At::Index(0)), Take(At::Index(1)), Put(At::Index(1)), Put(At::Index(0))];

@@ -12,6 +12,7 @@ use super::start;
 use crate::SECOND;
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn every_call_reaches_a_child_on_demand_that_keeps_stopping() {
     for seed in 0..3 {
         let cluster =

@@ -44,6 +44,7 @@ async fn a_node_that_joins_gets_primaries_whose_tasks_honour_the_stop() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_tasks_of_an_unmovable_kind_delay_the_move_and_are_listed() {
     let cluster = TestCluster::new(1).start(|node| node.partitions(4).register::<Exporter>()).await;
     cluster.node(0).workers::<Exporter>().export().await.unwrap();

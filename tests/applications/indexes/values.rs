@@ -184,6 +184,7 @@ async fn http_takes_and_shows_them_as_people_write_them() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn each_time_on_a_page_finds_its_entity_again() {
     let cluster = start().await;
     for number in 0..100 {
@@ -324,6 +325,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 4000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/run simulated runs it"]
     fn values_read_back_and_sort_as_their_bytes_do(one in mixed(), other in mixed()) {
         let bytes = encoded(&one);
         prop_assert_eq!(bytes.cmp(&encoded(&other)), compare(&one, &other));

@@ -112,6 +112,7 @@ async fn a_tenant_that_waits_in_many_partitions_keeps_no_place_of_its_kind() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_write_passes_a_rebuild() {
     let limit = Limit::concurrent(4);
     let idle = Shop::rebuild(limit, &[]).await.delay_of(Sort::Projection, "a:0000").await;

@@ -348,6 +348,7 @@ fn assert_same(seed: u64, expected: &[String], events: &[String]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run simulated runs it"]
 fn plain_values_and_functions_change_nothing_that_a_program_can_observe() {
     let mut all = Vec::new();
     for seed in tumen_harness::storm_seeds(1, 50).flat_map(|seed| [2 * seed, 2 * seed + 1]) {

@@ -56,6 +56,7 @@ async fn a_projection_starts_over_after_a_recovery() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_projection_starts_over_after_an_accepted_loss() {
     let database = Database::new();
     let cluster = TestCluster::new(3).seed(1).disks().start(database.program(Some(1))).await;

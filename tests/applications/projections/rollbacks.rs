@@ -121,6 +121,7 @@ fn stuck(cluster: &TestCluster, node: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_primary_without_the_projection_lags_and_is_named() {
     let database = Database::new();
     let cluster = TestCluster::new(1).seed(1).disks().start(database.program(Some(1))).await;

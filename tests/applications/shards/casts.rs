@@ -66,6 +66,7 @@ fn sink_on(cluster: &TestCluster, number: usize) -> u32 {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_hot_shard_rejects_only_its_own_casts() {
     for hot_node in [0, 1] {
         let cluster = start().await;

@@ -75,6 +75,7 @@ async fn a_set_keeps_its_mapping_through_a_resize_and_a_restore() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_deploy_changes_no_mapping() {
     let cluster = start(3, Mapping::Ranges).await;
     add_to_all(&cluster).await;
@@ -98,6 +99,7 @@ async fn a_backup_with_another_mapping_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_set_with_another_mapping_keeps_its_stored_form_and_can_be_removed() {
     let cluster = start(3, Mapping::Consistent).await;
     let set = Name::new("orders").unwrap();

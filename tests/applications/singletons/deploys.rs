@@ -31,11 +31,13 @@ async fn deploy_with_a_canary(next: Version) -> TestCluster {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn arguments_apply_once_all_nodes_agree() {
     deploy_with_a_canary(Version { url: "second", ..Version::FIRST }).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_rename_keeps_schedules_and_state_and_can_be_rolled_back() {
     let cluster = deploy_with_a_canary(Version { prefix: "new", url: "second", ..Version::FIRST }).await;
     assert_fails(cluster.node(0).start_child::<Tickets>("old/0", "first".into()).await, "already");
@@ -65,6 +67,7 @@ async fn health_names_a_singleton_that_no_member_declares() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_stopped_singleton_keeps_its_state_until_it_is_removed() {
     let cluster = TestCluster::new(3).seed(2).disks().start(Version::FIRST.setup()).await;
     assert_eq!(draw(&cluster, "old/0").await, 1);
@@ -143,6 +146,7 @@ async fn a_declared_singleton_needs_no_default_for_a_new_parameter() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn the_order_of_a_list_counts_but_not_that_of_a_map_or_a_set() {
     let version = |list: [u8; 2]| {
         move |node: tumen::Builder| {

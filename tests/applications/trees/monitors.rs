@@ -152,6 +152,7 @@ async fn every_kind_of_actor_receives_the_end_of_a_name() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run simulated runs it"]
 async fn a_monitor_reports_each_reason_and_an_end_while_it_was_cut_off() {
     let cluster = TestCluster::new(4).seed(1).start(setup).await;
     let node = cluster.node(0);
