@@ -136,11 +136,11 @@ impl VersionRaise {
         if self.is_known_to_all(now) { ClusterVersion::CURRENT } else { version }
     }
 
-    /// Returns whether the raise to 0.2.0 waits only for the mode. A member before 0.2.0 doesn't show the mode that it
-    /// chooses.
+    /// Returns whether the raise to 0.2.0 waits only for the mode. An older member is usually a boot from before the
+    /// restart of all nodes, and its successor may choose another mode.
     fn may_settle_mode(&self, now: Situation<'_>) -> bool {
         !now.snapshot.is_at(Release::V0_2_0)
-            && now.snapshot.oldest_release() >= Release::V0_2_0
+            && now.snapshot.oldest_release() >= Release::V0_3_0
             && self.is_known_to_all(now)
             && !now.is_changing_setting
     }
