@@ -7,7 +7,12 @@ pub use tumen_actors::streams::Ticket as StreamTicket;
 pub use tumen_core::encoding::plain::struct_overhead;
 
 #[cfg(feature = "entities")]
-pub use self::entities::*;
+pub use self::entities::{
+    Arguments, CancelEffects, EachFound, Effect, EffectPolicy, Effects, Finished, Outbox, PartType,
+    PlainPart, Projection, ProjectionInfo, Replica, RowRange, Sender, Waiter, Waits, WithOptions,
+    check_partition_stays, equal_rows, keyed_options, not_taken_back, read_variant, returned_parameters,
+    variant_name,
+};
 pub use crate::contexts::timers::Timed;
 pub use crate::json::ErrorSchema;
 pub use crate::message::plain::{NotPlain, PlainMethod, PlainProbe};

@@ -253,7 +253,8 @@ mod tests {
     fn the_description_has_exactly_the_routes_of_the_router() {
         let mut paths = describe(&JsonInterface::default(), |_| {})["paths"].as_object().unwrap().clone();
         let (router, _) = include_str!("routes.rs").split_once(".fallback(").unwrap();
-        for route in router.split(".route(").skip(1) {
+        let routers = [router, include_str!("entities/routes.rs")];
+        for route in routers.into_iter().flat_map(|router| router.split(".route(").skip(1)) {
             let path = route.split('"').nth(1).unwrap().replace('*', "");
             // The first two only return errors. The application's messages have a path each.
             if path == "/kv" || path == "/kv/" || path.ends_with("{message}") {
