@@ -57,7 +57,7 @@ impl Admin<'_> {
     /// it skips the backoff before the next retry.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`](crate::Node::call).
+    /// [`Error::NotFound`](crate::Error::NotFound): there is no such message. Otherwise as [`Node::call`](crate::Node::call).
     pub async fn retry_message(&self, id: &str) -> Result<()> {
         self.node.message_client().send_message_command(id, MessageCommand::Retry).await
     }
