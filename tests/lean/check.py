@@ -96,6 +96,12 @@ def entities_outlive_their_only_host(lean: str, counter: str) -> None:
         wait_until("the entity counts", lambda: host.numbers("counted"))
         time.sleep(TRANSFER_SECONDS)
 
+        # Partitions avoid nodes that don't have their kinds. A restart of the host makes those nodes take replicas.
+        host.kill()
+        host.start(other)
+        wait_until("the entity counts after the restart", lambda: host.numbers("counted"))
+        time.sleep(TRANSFER_SECONDS)
+
         host.kill()
         last = max(host.numbers("counted"))
         shutil.rmtree(host.data_dir)
@@ -106,9 +112,10 @@ def entities_outlive_their_only_host(lean: str, counter: str) -> None:
 
 
 def http_settings_name_the_feature(program: str) -> None:
-    for variable, value in [("TUMEN_HTTP", "127.0.0.1:0"), ("TUMEN_JOIN", "http://127.0.0.1:1")]:
-        settings = {"TUMEN_MEMORY_ONLY": "true", variable: value}
-        result = subprocess.run([program], env=os.environ | settings, capture_output=True, text=True, timeout=30)
+    for variable, value in [("TUMEN_HTTP_ADDR", "127.0.0.1:0"), ("TUMEN_JOIN", "http://127.0.0.1:1")]:
+        with tempfile.TemporaryDirectory() as folder:
+            settings = os.environ | {"XDG_STATE_HOME": folder, variable: value}
+            result = subprocess.run([program], env=settings, capture_output=True, text=True, timeout=30)
         assert result.returncode != 0, variable
         assert "Cargo feature `http`" in result.stderr, result.stderr
 
