@@ -96,12 +96,6 @@ def entities_outlive_their_only_host(lean: str, counter: str) -> None:
         wait_until("the entity counts", lambda: host.numbers("counted"))
         time.sleep(TRANSFER_SECONDS)
 
-        # Partitions avoid nodes that don't have their kinds. A restart of the host makes those nodes take replicas.
-        host.kill()
-        host.start(other)
-        wait_until("the entity counts after the restart", lambda: host.numbers("counted"))
-        time.sleep(TRANSFER_SECONDS)
-
         host.kill()
         last = max(host.numbers("counted"))
         shutil.rmtree(host.data_dir)

@@ -51,8 +51,8 @@ pub(crate) fn candidates(
 }
 
 /// Returns the members that get no replica of a group, because they can run none of its kinds. Enough of them still get
-/// replicas for the partitions to keep their number of replicas, so that a program without kinds never reduces
-/// redundancy.
+/// replicas for each partition to have as many as are configured. Otherwise the only node with a kind would also have
+/// the only replica of its data.
 fn left_out<'a>(
     departures: &DepartureTracker,
     group: GroupId,
@@ -68,12 +68,9 @@ fn left_out<'a>(
         return Vec::new();
     }
 
-    let mut needed = 0;
-    // Without replicated state there is no redundancy to preserve.
-    if spec.replicated
-        && let Some(previous) = previous
-    {
-        needed = previous.rows().map(<[u32]>::len).min().unwrap_or(0).min(spec.replication as usize);
+    // Without replicated state there is no redundancy to provide.
+    let needed = if spec.replicated { spec.replication as usize } else { 0 };
+    if let Some(previous) = previous {
         let holds = |at: u32| previous.rows().any(|row| row.contains(&at));
         idle.shared_sort_by_cached_key(|member| {
             (!previous.index_of(member.name()).is_some_and(holds), !member.status.may_lead())
