@@ -180,11 +180,12 @@ async fn a_node_without_kinds_gets_no_replica_and_can_call_all_kinds() {
 #[tokio::test]
 async fn nodes_without_kinds_keep_the_data_of_the_only_node_that_has_them() {
     let kinds = &[Kind::Credits, Kind::Wallet];
-    let cluster = TestCluster::new(1).seed(2).disks().start(|node| register(node, kinds)).await;
+    let cluster =
+        TestCluster::new(1).seed(2).disks().start(|node| register(node.replication(3), kinds)).await;
     let mut sums = Sums::default();
     sums.add_and_check(&cluster.node(0), kinds).await;
 
-    cluster.deploy(|node| node);
+    cluster.deploy(|node| node.replication(3));
     cluster.add_node().await;
     cluster.add_node().await;
     cluster.settle().await;
@@ -192,7 +193,7 @@ async fn nodes_without_kinds_keep_the_data_of_the_only_node_that_has_them() {
     assert_eq!(led_by(&cluster, 0), rows(&cluster).len());
 
     cluster.lose_disk(0).await;
-    cluster.deploy(|node| register(node, kinds));
+    cluster.deploy(|node| register(node.replication(3), kinds));
     cluster.restart(0).await;
     cluster.settle().await;
     wait_until(&cluster, "the partitions return", || led_by(&cluster, 0) == rows(&cluster).len()).await;
