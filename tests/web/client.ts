@@ -35,7 +35,7 @@ export async function withHeyApi(baseUrl: string, headers: Record<string, string
     const error = (await cartAdd({ ...options, body: { item: "jam" } })).error?.error;
     if (!error) continue;
     const limit: number = "type" in error ? error.value.Full.limit : 0;
-    return { count, sent: sent.response.status, incomplete: incomplete.error?.error.code, limit };
+    return { count, sent: sent.response?.status, incomplete: incomplete.error?.error.code, limit };
   }
 }
 

@@ -177,7 +177,8 @@ test("eventsource and the guide's reader notice each cut, and repeat no handler"
 
   const first = (headers) => orderWithGuide(API, headers, "ann", () => {}).next();
   await assert.rejects(first({}), /403.*does not allow/);
-  const keyed = { cookie: await logIn("ann"), "idempotency-key": "first" };
+  // Only a client with a token may read why a stream has failed.
+  const keyed = { authorization: `Bearer ${TOKEN}`, "idempotency-key": "first" };
   assert.equal((await first(keyed)).done, true);
   await assert.rejects(first(keyed), /had a reader already/);
 });

@@ -74,6 +74,12 @@ impl ErrorResponse {
         self
     }
 
+    /// Marks the message as one that quotes nothing, whatever its status.
+    pub(crate) const fn public(mut self) -> Self {
+        self.is_private = false;
+        self
+    }
+
     /// Replaces the texts that this audience may not read.
     fn shown_to(mut self, audience: Audience) -> Self {
         if !self.is_private || audience == Audience::Trusted {

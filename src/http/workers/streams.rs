@@ -95,7 +95,7 @@ pub(crate) fn respond_to_reconnect(headers: &HeaderMap) -> Option<Response> {
         return Some(StatusCode::NO_CONTENT.into_response());
     }
     let reason = "its connection was lost, and a request with Last-Event-ID neither continues nor repeats it";
-    Some(only_failure(Error::StreamCut(reason.to_owned()).into()))
+    Some(only_failure(ErrorResponse::from(Error::StreamCut(reason.to_owned())).public()))
 }
 
 /// Returns a stream that has only its last event.
