@@ -7,15 +7,25 @@ use std::any::Any;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::{LazyLock, PoisonError, RwLock};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::runtime::Handle;
+use tokio::runtime::{self, Handle, Runtime};
 use tokio::task::{JoinError, JoinHandle};
 
 type AnyOutput = Box<dyn Any + Send>;
 type AnyJob = Box<dyn FnOnce() -> AnyOutput + Send>;
+
+/// The runtimes that have started a real node. Their blocking pools belong to the application.
+static APPLICATIONS: RwLock<Vec<runtime::Id>> = RwLock::new(Vec::new());
+
+/// A runtime of which only the blocking pool is used.
+static OWN_POOL: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime = runtime::Builder::new_current_thread().thread_name("tumen-blocking").build();
+    runtime.expect("a runtime without drivers needs no resources")
+});
 
 /// A blocking job, whose result can be awaited. The job continues if this is dropped.
 #[derive(Debug)]
@@ -58,13 +68,36 @@ pub fn spawn_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'stati
 }
 
 fn spawn_any_job(job: AnyJob) -> JoinHandle<AnyOutput> {
-    if crate::clock::is_seeded() { spawn(async move { job() }) } else { tokio::task::spawn_blocking(job) }
+    if crate::clock::is_seeded() { spawn(async move { job() }) } else { spawn_on_thread(job) }
 }
 
 /// As [`spawn_blocking`], but on another thread in a simulation too: for a job that waits for real files, sockets or threads.
 pub fn spawn_blocking_io<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
     let job: AnyJob = Box::new(|| Box::new(job()));
-    BlockingJob { task: tokio::task::spawn_blocking(job), output: PhantomData }
+    BlockingJob { task: spawn_on_thread(job), output: PhantomData }
+}
+
+/// Keeps the blocking jobs of this module out of the present runtime's pool. An application may fill that pool, and an fsync
+/// would then wait behind its jobs. A simulation must not call this, because its clock waits only for that pool.
+pub fn leave_blocking_pool_to_application() {
+    let id = Handle::current().id();
+    let mut applications = APPLICATIONS.write().unwrap_or_else(PoisonError::into_inner);
+    if !applications.contains(&id) {
+        applications.push(id);
+    }
+}
+
+fn spawn_on_thread(job: AnyJob) -> JoinHandle<AnyOutput> {
+    let caller = Handle::current();
+    if !APPLICATIONS.read().unwrap_or_else(PoisonError::into_inner).contains(&caller.id()) {
+        return caller.spawn_blocking(job);
+    }
+
+    OWN_POOL.spawn_blocking(move || {
+        // The job may start tasks, which the pool's runtime would never poll.
+        let _entered = caller.enter();
+        job()
+    })
 }
 
 /// Runs the futures side by side, and returns their results in their order.
@@ -109,6 +142,22 @@ mod tests {
     async fn a_blocking_job_returns_its_result_or_its_panic() {
         assert_eq!(spawn_blocking(|| "seven").await.unwrap(), "seven");
         assert!(spawn_blocking_io::<()>(|| panic!("on purpose")).await.unwrap_err().is_panic());
+    }
+
+    #[test]
+    fn a_job_runs_while_the_applications_pool_is_full() {
+        let application = runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let filling =
+            application.spawn_blocking(move || released.recv_timeout(std::time::Duration::from_secs(30)));
+
+        application.block_on(async {
+            leave_blocking_pool_to_application();
+            let task = spawn_blocking_io(|| spawn(async { "seven" })).await.unwrap();
+            assert_eq!(task.await.unwrap(), "seven");
+        });
+        assert!(!filling.is_finished());
+        drop(release);
     }
 
     #[tokio::test]

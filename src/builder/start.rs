@@ -115,6 +115,7 @@ async fn start_node(
 
     let replicated = kinds.iter().any(WorkerKind::is_replicated);
     if !is_simulated {
+        tumen_actors::task::leave_blocking_pool_to_application();
         config.locate_data(Program { has_arbiter: hooks.arbiter.is_some(), replicates: replicated })?;
     }
     let secrets = Secrets::new(&config, is_simulated)?;
