@@ -450,25 +450,26 @@ impl Replication {
     }
 
     /// Runs a query on the committed state of any replica. Also returns the replica's position, and how long ago that
-    /// was certainly the newest committed state (`None` if it never was).
+    /// was certainly the newest committed state (`None` if it never was). Returns `None` while another thread is
+    /// working on the whole state.
     pub fn query(
         &self,
         partition: PartitionId,
         message: MessageId,
         body: Bytes,
-    ) -> (Reply, LogPosition, Option<Duration>) {
+    ) -> Option<(Reply, LogPosition, Option<Duration>)> {
         let Some(replica) = self.parts.replicas.get(partition) else {
             let reason = format!("this node has no replica of {partition}");
-            return (Err(CallError::NoPartition(reason)), LogPosition::ZERO, None);
+            return Some((Err(CallError::NoPartition(reason)), LogPosition::ZERO, None));
         };
 
         let read_at = self.parts.local.now();
         let Queried { reply, position, freshness } =
-            replica.query(read_at, message, body, self.parts.local.lease_guard.restore_pause());
+            replica.query(read_at, message, body, self.parts.local.lease_guard.restore_pause())?;
 
         // A killed process must not forget what a reader has seen.
         if !self.parts.storage.write_journal(std::slice::from_ref(&replica)) {
-            return (Err(CallError::NotReady), position, None);
+            return Some((Err(CallError::NotReady), position, None));
         }
 
         // The value is taken first and its age computed afterwards. So a process that froze in between notices that the
@@ -478,7 +479,7 @@ impl Replication {
             Freshness::Unknown => None,
             Freshness::ConfirmedAt(at) => Some(self.parts.local.now().since(at)),
         };
-        (reply, position, age)
+        Some((reply, position, age))
     }
 
     async fn run_timers(&self) {

@@ -37,7 +37,7 @@ impl Actor for EntityWorker {
         info: WorkerInfo,
     ) -> Result<Self::State, ActorProcessingErr> {
         let log = self.parts.replication.open_worker_log(info.fence, self.parts.kind_index).await?;
-        let store: Box<dyn Any> = log.state_machine()?;
+        let store: Box<dyn Any> = log.state_machine().await?;
         let store = store.downcast::<EntityStore>().map_err(|_| "this KIND is reserved for entities")?;
         Ok(EntityWorkerState { records: Some(Records::new(*store, log.kind())), log, host: None })
     }

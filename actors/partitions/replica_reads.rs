@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
 use tumen_core::cluster::health::outcomes::is_hopeless;
 use tumen_core::ids::{Epoch, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
@@ -44,7 +45,9 @@ pub struct ReplicaReads {
     waiting_reads: Arc<Semaphore>,
 }
 
-/// Number of other nodes' reads that can wait for the disk. Further ones are `Overloaded`.
+/// Pauses while a state is locked for a copy or a comparison.
+const LOCKED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+/// Number of other nodes' reads that can wait for the disk or for a locked state. Further ones are `Overloaded`.
 const WAITING_MAX: usize = 4096;
 const ANSWERED: u8 = 0;
 const FAILED: u8 = 1;
@@ -101,7 +104,7 @@ impl ReplicaReads {
         let mut last_failure = CallError::NotReady;
         for node in nodes {
             let result = if node == me {
-                self.read_local(partition, message, body.clone()).await
+                self.read_local(partition, message, &body, deadline).await
             } else {
                 self.read_remote(&node, partition, message, &body, deadline).await
             };
@@ -135,12 +138,35 @@ impl ReplicaReads {
         Ok((partition, nodes))
     }
 
+    /// Fails with [`CallError::NotReady`] if the state stays locked, so that the reader tries another replica.
     async fn read_local(
         &self,
         partition: PartitionId,
         message: MessageId,
-        body: Bytes,
+        body: &Bytes,
+        deadline: Instant,
     ) -> Result<ReplicaReply, CallError> {
+        // The other replicas get the second half of the time.
+        let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        let mut delay = LOCKED_BACKOFF.first;
+        loop {
+            if let Some(reply) = self.try_read_local(partition, message, body.clone()).await? {
+                return Ok(reply);
+            }
+            if Instant::now() + delay > until {
+                return Err(CallError::NotReady);
+            }
+            tokio::time::sleep(delay).await;
+            delay = LOCKED_BACKOFF.next(delay);
+        }
+    }
+
+    async fn try_read_local(
+        &self,
+        partition: PartitionId,
+        message: MessageId,
+        body: Bytes,
+    ) -> Result<Option<ReplicaReply>, CallError> {
         let Some(table) = self.replication.storage().table_with_files(partition) else {
             return self.read_now(partition, message, body);
         };
@@ -148,19 +174,22 @@ impl ReplicaReads {
         let asked_at = Instant::now();
         let reply = table.run(move |_| this.read_now(partition, message, body)).await?;
         // The data aged until this task continued.
-        Ok(ReplicaReply { age: reply.age + asked_at.elapsed(), ..reply })
+        Ok(reply.map(|reply| ReplicaReply { age: reply.age + asked_at.elapsed(), ..reply }))
     }
 
+    /// Returns `None` while another thread is working on the whole state.
     fn read_now(
         &self,
         partition: PartitionId,
         message: MessageId,
         body: Bytes,
-    ) -> Result<ReplicaReply, CallError> {
-        let (reply, position, age) = self.replication.query(partition, message, body);
+    ) -> Result<Option<ReplicaReply>, CallError> {
+        let Some((reply, position, age)) = self.replication.query(partition, message, body) else {
+            return Ok(None);
+        };
         let body = reply?;
         let age = age.ok_or(CallError::NotReady)?;
-        Ok(ReplicaReply { body, position, age })
+        Ok(Some(ReplicaReply { body, position, age }))
     }
 
     async fn read_remote(
@@ -197,6 +226,7 @@ impl ReplicaReads {
     }
 
     fn handle_request(&self, incoming: IncomingRequest) {
+        let deadline = incoming.deadline;
         let mut body = incoming.body;
         let group = match body.first() {
             Some(0) => GroupId::Users,
@@ -226,15 +256,17 @@ impl ReplicaReads {
             });
         };
 
-        if self.replication.storage().table_with_files(partition).is_none() {
-            return respond(self.read_now(partition, message, body));
+        if self.replication.storage().table_with_files(partition).is_none()
+            && let Some(read) = self.read_now(partition, message, body.clone()).transpose()
+        {
+            return respond(read);
         }
         let Ok(permit) = Arc::clone(&self.waiting_reads).try_acquire_owned() else {
             return respond(Err(CallError::Overloaded));
         };
         let this = self.clone();
         crate::task::spawn(async move {
-            respond(this.read_local(partition, message, body).await);
+            respond(this.read_local(partition, message, &body, deadline).await);
             drop(permit);
         });
     }

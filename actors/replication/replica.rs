@@ -7,9 +7,9 @@
 //! ```
 //!
 //! One lock protects all of it, and no task awaits anything while holding that lock. Actions are collected in
-//! [`ReplicaActions`] and performed after the lock is released. The lock order is replica, state, table. Taking a state
-//! snapshot holds the state's lock for a long time, so only an opening epoch and a starting worker ever wait for that
-//! lock.
+//! [`ReplicaActions`] and performed after the lock is released. The state has a lock of its own, which a copy or a
+//! comparison of a large state holds for a long time. So **only a blocking thread waits for the state's lock, and never while it
+//! holds the replica's**. The order is state, replica, table.
 //!
 //! | Part | Owns |
 //! |---|---|
@@ -26,6 +26,7 @@ mod comparing;
 mod contents;
 mod disk_state;
 mod entry_buffer;
+mod forking;
 mod logged_rows;
 mod pending_batch;
 mod persistence;
@@ -52,7 +53,6 @@ use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::cluster::recovery::lost_majority::HeldReplica;
 use tumen_core::cluster::replication::quorum_floor::GroupFloor;
 use tumen_core::ids::{ConfigVersion, Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId};
-use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::Record;
@@ -84,11 +84,13 @@ use super::phases::{MODES, Phases, ReplicationStats};
 use super::state_parts::StateImage;
 use super::store::records::{StateRecord, StoredContents};
 use super::transfer::frames::SlottedReply;
-use crate::calls::state_machine::StateMachine;
 use crate::overload::queue_budget::QueueBudget;
 use crate::restore_pause::RestorePause;
 use crate::store::Store;
 use crate::watch;
+
+/// Time for which a query waits for the state on its thread. That is enough for another query, or for the entries of one event.
+const QUERY_LOCK_WITHIN: Duration = Duration::from_micros(200);
 
 /// Actions to perform after the lock is released.
 #[derive(Default)]
@@ -192,6 +194,8 @@ struct Inner {
     published_status: PrimaryStatus,
     /// Memory for received entries.
     entry_buffer: EntryBuffer,
+    /// Set while the primary with this fence has opened its log, but has not yet got the lock of the state.
+    unfinished_opening: Option<Fence>,
 }
 
 impl LocalReplica {
@@ -249,6 +253,7 @@ impl LocalReplica {
             phases: Phases::default(),
             published_status: PrimaryStatus::default(),
             entry_buffer: EntryBuffer::default(),
+            unfinished_opening: None,
         };
         Self {
             partition,
@@ -294,7 +299,10 @@ impl LocalReplica {
     }
 
     fn publish_status(&self, inner: &mut Inner) {
-        let status = inner.role.status();
+        let mut status = inner.role.status();
+        if inner.unfinished_opening.is_some() && status.phase == Some(Phase::Serving) {
+            status.phase = Some(Phase::Opening);
+        }
         if std::mem::replace(&mut inner.published_status, status) != status {
             self.primary_status.send_replace(status);
         }
@@ -378,24 +386,6 @@ impl LocalReplica {
     /// Locks the replica if it is primary. What is logged under this lock leaves with the replica's next event.
     pub(crate) fn lock_primary(&self) -> Option<MappedMutexGuard<'_, PrimaryState>> {
         MutexGuard::try_map(self.lock(), |inner| inner.role.primary()).ok()
-    }
-
-    /// Returns a worker with the state at the end of the log. A primary that has opened its epoch starts with it.
-    pub(crate) fn fork_state_machine(
-        &self,
-        fence: &Fence,
-        kind: KindIndex,
-    ) -> Result<Box<dyn StateMachine>, CallError> {
-        let inner = &mut *self.lock();
-        let mut forked = inner.role.serving(fence)?.fork_state_machine(&inner.applied, kind);
-        if matches!(forked, Err(StateError::NeedsHistories)) {
-            forked = match self.read_histories(inner) {
-                Ok(()) => inner.role.serving(fence)?.fork_state_machine(&inner.applied, kind),
-                Err(reason) => Err(reason),
-            };
-        }
-        inner.applied.note_read_back();
-        forked.map_err(|reason| CallError::WorkerFailed(reason.to_string().into()))
     }
 
     /// Returns the version of the configuration that a node needs before it runs workers on this log.
@@ -502,6 +492,8 @@ impl LocalReplica {
             return Err(StateError::Snapshot(reason.into()));
         }
 
+        // The state that is not needed afterwards is dropped outside the lock, because that takes long too.
+        let mut state = Arc::new(Mutex::new(state));
         self.with(out, |inner, actions, out| {
             let (installed, response) = match &mut inner.role {
                 Role::Secondary(replica_log) => {
@@ -517,7 +509,7 @@ impl LocalReplica {
             };
 
             if installed {
-                inner.applied.replace(state, state_error);
+                inner.applied.swap(&mut state, state_error);
             }
             if let (Some(disk_state), Some(record)) = (&mut inner.disk_state, record) {
                 if installed {
@@ -648,14 +640,15 @@ impl LocalReplica {
         });
     }
 
-    /// Runs a query on the committed state. Also returns when that state was certainly the newest.
+    /// Runs a query on the committed state. Also returns when that state was certainly the newest. Returns `None` while
+    /// another thread is working on the whole state.
     pub(crate) fn query(
         &self,
         now: MonotonicTime,
         message: MessageId,
         body: Bytes,
         pause: &RestorePause,
-    ) -> Queried {
+    ) -> Option<Queried> {
         let inner = self.read();
         let freshness = inner.role.freshness(now);
         // While a comparison has frozen the state, it may lag behind.
@@ -665,22 +658,12 @@ impl LocalReplica {
             (_, freshness) => freshness,
         };
 
-        match inner.applied.error() {
-            None => {}
-            Some(StateError::Unnumbered) => {
-                return Queried {
-                    reply: Err(CallError::NotReady),
-                    position: inner.applied.position(),
-                    freshness,
-                };
-            }
-            Some(reason) => {
-                return Queried {
-                    reply: Err(CallError::WorkerFailed(reason.to_string().into())),
-                    position: inner.applied.position(),
-                    freshness,
-                };
-            }
+        if let Some(reason) = inner.applied.error() {
+            let error = match reason {
+                StateError::Unnumbered => CallError::NotReady,
+                reason => CallError::WorkerFailed(reason.to_string().into()),
+            };
+            return Some(Queried { reply: Err(error), position: inner.applied.position(), freshness });
         }
 
         let state = Arc::clone(inner.applied.state());
@@ -689,13 +672,13 @@ impl LocalReplica {
         // The state may stay locked for a whole snapshot, and the log must continue meanwhile.
         drop(inner);
 
-        let state = state.lock();
+        let state = state.try_lock_for(QUERY_LOCK_WITHIN)?;
         if self.partition.group == GroupId::Users
             && (!pause.has_version(state.sessions().restore_mark(Some(generation))) || pause.blocks_calls())
         {
-            return Queried { reply: Err(CallError::NotReady), position: state.applied(), freshness };
+            return Some(Queried { reply: Err(CallError::NotReady), position: state.applied(), freshness });
         }
-        Queried { reply: state.query(message, body), position: state.applied(), freshness }
+        Some(Queried { reply: state.query(message, body), position: state.applied(), freshness })
     }
 
     /// Adds this replica to the node's statistics.
@@ -768,6 +751,7 @@ impl Inner {
             Role::Changing => false,
         };
         has_quiet_role
+            && self.unfinished_opening.is_none()
             && self.applied.error().is_none()
             && self.applied.held_since().is_none()
             && !self.applied.awaits_recheck()
@@ -778,7 +762,7 @@ impl Inner {
     fn step_down(&mut self) {
         match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Primary(primary) => {
-                if primary.has_opened() {
+                if primary.has_opened() || self.unfinished_opening.is_some() {
                     self.standing.handle_served();
                 }
                 self.role = Role::Secondary(Box::new(primary.into_replica_log()));
@@ -789,9 +773,20 @@ impl Inner {
 
     fn handle_opened(&mut self) {
         self.apply_committed();
-        if let Role::Primary(primary) = &mut self.role {
-            primary.handle_opened(&self.applied.state().lock());
+        self.unfinished_opening = self.role.status().fence;
+        self.finish_opening();
+    }
+
+    /// Gives a primary that has opened its log the sessions and the rows. If another thread has the state, a later event does so.
+    #[cold]
+    fn finish_opening(&mut self) {
+        if let Role::Primary(primary) = &mut self.role
+            && self.unfinished_opening == Some(*primary.logic.fence())
+        {
+            let Some(state) = self.applied.state().try_lock() else { return };
+            primary.handle_opened(&state);
         }
+        self.unfinished_opening = None;
     }
 
     fn apply_actions(
@@ -868,7 +863,9 @@ impl Inner {
         if self.applied.error() != Some(&StateError::Unnumbered) || self.kinds.kind_ids().is_none() {
             return false;
         }
-        self.applied.read_again();
+        if !self.applied.read_again() {
+            return false;
+        }
         if matches!(&self.role, Role::Primary(primary) if primary.has_opened()) {
             self.handle_opened();
         }
@@ -898,6 +895,9 @@ impl Inner {
     /// Runs after every event: applies the log, releases replies, and trims the log.
     fn finish_event(&mut self, partition: PartitionId, out: &mut ReplicaActions) {
         self.apply_committed();
+        if self.unfinished_opening.is_some() {
+            self.finish_opening();
+        }
         if let Some(disk_state) = &mut self.disk_state {
             disk_state.request_writes(&self.role, &self.applied, out);
         }

@@ -20,6 +20,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{HandlerKind, Supervision, Trouble};
 
 use super::{PartitionWorker, PartitionWorkerState, log_changes, panic_text};
+use crate::calls::state_machine::StateMachine;
 use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo};
 use crate::clock::random_u64;
 use crate::partitions::manager_messages::PartitionManagerMsg;
@@ -140,14 +141,17 @@ impl PartitionWorker {
 
         let start = Box::pin(async move {
             let group = info.partition().group;
+            // Loading a state is tumen's work, and a retry would take just as long. So the start's time limit begins afterwards.
+            if let Some(replication) = replication {
+                Box::pin(replication.anti_entropy().adopt(info.fence, kind_index.0.into())).await;
+            }
+            let machine = load(log.as_ref()).await;
+
             let hooks = pin!(async {
                 previous_tasks.wait_for_aborted().await;
-                if let Some(replication) = replication {
-                    Box::pin(replication.anti_entropy().adopt(info.fence, kind_index.0.into())).await;
-                }
                 let mut worker = match factory {
                     WorkerFactory::Unreplicated(starter) => starter(info).await?,
-                    WorkerFactory::Replicated(_) => create(info, log.as_ref())?,
+                    WorkerFactory::Replicated(_) => create(info, log.as_ref(), machine?),
                 };
                 worker.connect(supervised.stop_signal(), tasks);
                 worker.promote().await?;
@@ -295,7 +299,8 @@ impl PartitionWorker {
 
     async fn await_restore(&self, state: &mut PartitionWorkerState) -> Result<(), Failure> {
         self.end(state).await;
-        state.worker = create(state.info.clone(), state.log.as_ref())?;
+        let machine = load(state.log.as_ref()).await?;
+        state.worker = create(state.info.clone(), state.log.as_ref(), machine);
         state.instance_state = InstanceState::Restoring;
         self.announce_start(state);
         Ok(())
@@ -354,13 +359,25 @@ impl PartitionWorker {
     }
 }
 
-/// Creates a replicated worker with the state at the end of the log, without running a hook.
-fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWorker>, Failure> {
-    let Some(log) = log else { return Ok(Box::new(AbsentWorker)) };
-    match log.state_machine() {
-        Ok(machine) => Ok(machine.into_worker(info, log.change_buffer())),
+/// Returns the state at the end of the log, if the worker has a log.
+async fn load(log: Option<&WorkerLog>) -> Result<Option<Box<dyn StateMachine>>, Failure> {
+    let Some(log) = log else { return Ok(None) };
+    match log.state_machine().await {
+        Ok(machine) => Ok(Some(machine)),
         Err(CallError::WorkerFailed(err)) => Err(Failure::of(err.text)),
         Err(err) => Err(Failure::of(err)),
+    }
+}
+
+/// Creates a replicated worker from its state, without running a hook.
+fn create(
+    info: WorkerInfo,
+    log: Option<&WorkerLog>,
+    machine: Option<Box<dyn StateMachine>>,
+) -> Box<dyn RunningWorker> {
+    match log.zip(machine) {
+        Some((log, machine)) => machine.into_worker(info, log.change_buffer()),
+        None => Box::new(AbsentWorker),
     }
 }
 

@@ -123,8 +123,8 @@ impl WorkerLog {
     }
 
     /// Returns the worker's state at the end of the log.
-    pub fn state_machine(&self) -> Result<Box<dyn StateMachine>, CallError> {
-        self.replica.fork_state_machine(&self.fence, self.kind)
+    pub async fn state_machine(&self) -> Result<Box<dyn StateMachine>, CallError> {
+        self.replica.fork_state_machine(&self.fence, self.kind).await
     }
 
     /// Returns the reason if this program can't read the replica.

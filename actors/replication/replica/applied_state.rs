@@ -6,16 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tumen_core::ids::KindIndex;
 use tumen_core::partitions::anti_entropy::{Agreement, Origin};
-use tumen_core::partitions::entry::LogEntry;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::{Body, ReplicaLog, ReplicatedEntry};
+use tumen_core::partitions::replication::{Body, ReplicaLog};
 use tumen_core::time::MonotonicTime;
 
 use super::pending_batch::PendingBatch;
-use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::state::{LoadedWorker, ReplicatedState, StateError};
 use crate::table::Table;
 
@@ -94,7 +91,7 @@ impl AppliedState {
         }
     }
 
-    /// The state. Its lock comes after the replica's.
+    /// The state. Under the replica's lock, only try its lock.
     pub(super) const fn state(&self) -> &Arc<Mutex<ReplicatedState>> {
         &self.state
     }
@@ -132,29 +129,31 @@ impl AppliedState {
     /// Called after the state was loaded from disk. `error` is the reason why it is unusable, if it is.
     pub(super) fn handle_loaded(&mut self, error: Option<StateError>) {
         self.error = error.or(self.error.take());
-        self.begin();
+        self.begin(&mut Arc::clone(&self.state).lock());
     }
 
-    /// Continues with the state of another replica.
-    pub(super) fn replace(&mut self, state: ReplicatedState, error: Option<StateError>) {
-        self.position = state.applied();
+    /// Continues with the state of another replica, and leaves the previous state in its place. The new state has a new lock, so
+    /// that nothing waits for a task that is still serialising the previous one.
+    pub(super) fn swap(&mut self, state: &mut Arc<Mutex<ReplicatedState>>, error: Option<StateError>) {
+        std::mem::swap(&mut self.state, state);
+        self.position = self.state.lock().applied();
+        self.agreements = agreements_of(&self.state.lock(), Origin::Received);
         self.pin = None;
-        self.agreements = agreements_of(&state, Origin::Received);
-        // Use a new lock, so that nothing waits for a task that is still serialising the previous state.
-        self.state = Arc::new(Mutex::new(state));
         self.error = error;
-        self.begin();
+        self.begin(&mut Arc::clone(&self.state).lock());
     }
 
-    /// Reads a state that waited for the cluster's numbering.
-    pub(super) fn read_again(&mut self) {
-        self.error = self.state.lock().read_again().err();
-        self.begin();
+    /// Reads a state that waited for the cluster's numbering. Returns `false` if another task has the state's lock.
+    pub(super) fn read_again(&mut self) -> bool {
+        let shared = Arc::clone(&self.state);
+        let Some(mut state) = shared.try_lock() else { return false };
+        self.error = state.read_again().err();
+        self.begin(&mut state);
+        true
     }
 
     /// Tells the state machines their position after the state was replaced.
-    fn begin(&mut self) {
-        let mut state = self.state.lock();
+    fn begin(&mut self, state: &mut ReplicatedState) {
         self.is_partial = state.take_partial();
         self.has_replay = state.has_replay();
         self.write_obstacle = state.write_obstacle();
@@ -264,32 +263,6 @@ impl AppliedState {
         self.are_histories_long = state.are_histories_long();
         self.workers_len = state.workers_len();
         self.position.sequence - before
-    }
-
-    /// Returns a worker with the state at the end of the log.
-    pub(super) fn fork_at_end(
-        &self,
-        replica_log: &ReplicaLog<Bytes>,
-        kind: KindIndex,
-    ) -> Result<Box<dyn StateMachine>, StateError> {
-        let mut state = self.state.lock();
-        let mut machine = state.fork(kind.0.into())?;
-
-        let applied = state.applied().sequence;
-        for sequence in applied + 1..=replica_log.last().sequence {
-            let Some(ReplicatedEntry { epoch, body: Body::Data(data) }) = replica_log.entry(sequence) else {
-                continue;
-            };
-            let position = LogPosition::new(*epoch, sequence);
-            let unreadable = |reason: String| StateError::Entry { position, reason };
-            let entry = LogEntry::decode(data.clone()).map_err(|err| unreadable(err.to_string()))?;
-            for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
-                if state.index_of(&changes[0]) == Some(kind.0.into()) {
-                    machine.apply_all(changes).map_err(|err| unreadable(err.to_string()))?;
-                }
-            }
-        }
-        Ok(machine)
     }
 
     /// Pauses at the present position, for at most `within`.

@@ -78,8 +78,7 @@ impl LocalReplica {
             }
 
             let frozen = state.copy_for_consistent_snapshot();
-            drop(state);
-            if !frozen.needs_histories() || self.read_histories(&self.lock()).is_err() {
+            if !frozen.needs_histories() || self.read_histories(&mut state).is_err() {
                 return Some(frozen);
             }
         }

@@ -63,7 +63,6 @@ impl LocalReplica {
         let applied = state.applied();
         let bytes = state.snapshot_for_comparison(WithRows::Resident);
         let rows = state.table().committed().without_resident();
-        // The replica's lock comes before the state's.
         drop(state);
         self.with(out, |inner, _, _| inner.applied.end_hold());
 

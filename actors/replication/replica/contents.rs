@@ -14,16 +14,8 @@ impl LocalReplica {
     /// Serialises a kind's state at the end of the log, and returns it with that position. After a restart, the last entries
     /// don't count as committed, although they may have been acknowledged. `None` if the state is unusable.
     pub(crate) fn state_at_end(&self, kind: KindIndex) -> Option<(LogPosition, Bytes)> {
-        let inner = self.read();
-        if inner.applied.error().is_some() {
-            return None;
-        }
-        let log = inner.role.replica_log();
-        let machine = inner.applied.fork_at_end(log, kind).ok()?;
-        let last = log.last();
-        drop(inner);
-
-        Some((last, machine.snapshot().ok()?))
+        let forked = self.fork_at_end(kind).ok()?;
+        Some((forked.position, forked.machine.snapshot().ok()?))
     }
 
     /// Copies what shows the kinds with data, optionally with the entries that aren't applied yet. `None` while a state

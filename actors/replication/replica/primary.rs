@@ -27,7 +27,6 @@ use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::table::{Payload, Row};
 use tumen_core::time::MonotonicTime;
 
-use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
 use super::logged_rows::{LoggedRows, deletion_of, deletions_in};
 use super::pending_batch::PendingBatch;
@@ -40,7 +39,6 @@ use crate::maintenance_timer;
 use crate::overload::queue_budget::QueueBudget;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
-use crate::replication::leadership::state::StateError;
 use crate::replication::phases::{PhaseProgress, Phases};
 use crate::table::Seen;
 
@@ -212,24 +210,12 @@ impl PrimaryState {
         self.phase_progress = Some(PhaseProgress::at(self.logic.quorum_index()));
     }
 
-    /// Returns a worker with the state at the end of the log. A primary that has opened its epoch starts with it.
-    pub(super) fn fork_state_machine(
-        &self,
-        applied: &AppliedState,
-        kind: KindIndex,
-    ) -> Result<Box<dyn StateMachine>, StateError> {
-        if let Some(reason) = applied.error() {
-            return Err(reason.clone());
-        }
-
-        if let (Some(rows), Some(replicated)) = (&self.rows, self.kinds.iter().nth(kind.0.into())) {
-            let mut machine = (replicated.factory)();
-            if machine.attach_to_table(rows.table()).is_some() {
-                return Ok(machine);
-            }
-        }
-
-        applied.fork_at_end(self.logic.own_replica(), kind)
+    /// Returns a worker on the rows at the end of the log, if the kind's state is a part of the table.
+    pub(super) fn attach_state_machine(&self, kind: KindIndex) -> Option<Box<dyn StateMachine>> {
+        let rows = self.rows.as_ref()?;
+        let mut machine = (self.kinds.iter().nth(kind.0.into())?.factory)();
+        machine.attach_to_table(rows.table())?;
+        Some(machine)
     }
 
     /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.

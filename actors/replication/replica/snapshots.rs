@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::Body;
 
-use super::{DiskState, Inner, LocalReplica, ReplicaActions};
+use super::{DiskState, LocalReplica, ReplicaActions};
 use crate::replication::leadership::state::{ReplicatedState, SerialisedState, StateError, WithRows};
 use crate::replication::state_parts::StateParts;
 use crate::replication::store::records;
@@ -109,25 +109,31 @@ impl LocalReplica {
 
     /// Gives the state its workers' histories, from the last state snapshot and the log.
     #[cold]
-    pub(super) fn read_histories(&self, inner: &Inner) -> Result<(), StateError> {
+    pub(super) fn read_histories(&self, state: &mut ReplicatedState) -> Result<(), StateError> {
+        let inner = self.read();
         let log = inner.role.replica_log();
         let base = log.snapshot_position();
-        let mut snapshot = None;
-        if base != LogPosition::ZERO {
-            let record = inner.disk_state.as_ref().and_then(|it| it.contents().clone().state_at(base));
-            let (store, record) = self.store.as_ref().zip(record).ok_or(StateError::NeedsHistories)?;
-            let read = records::read_state(store, self.partition, record);
-            let mut bytes = read.map_err(|err| StateError::Snapshot(err.to_string()))?;
-            Stored::take_manifest(&mut bytes)?;
-            snapshot = Some(bytes);
+        if base.sequence > state.applied().sequence {
+            // A state snapshot has replaced this state.
+            return Err(StateError::NeedsHistories);
         }
 
-        let mut state = inner.applied.state().lock();
+        let record = inner.disk_state.as_ref().and_then(|it| it.contents().clone().state_at(base));
         let mut entries = Vec::new();
         for sequence in base.sequence + 1..=state.applied().sequence {
             if let Body::Data(data) = &log.entry(sequence).ok_or(StateError::NeedsHistories)?.body {
                 entries.push(data.clone());
             }
+        }
+        drop(inner);
+
+        let mut snapshot = None;
+        if base != LogPosition::ZERO {
+            let (store, record) = self.store.as_ref().zip(record).ok_or(StateError::NeedsHistories)?;
+            let read = records::read_state(store, self.partition, record);
+            let mut bytes = read.map_err(|err| StateError::Snapshot(err.to_string()))?;
+            Stored::take_manifest(&mut bytes)?;
+            snapshot = Some(bytes);
         }
         state.read_histories(snapshot, &entries)
     }
@@ -162,11 +168,12 @@ impl LocalReplica {
         let shared = Arc::clone(inner.applied.state());
         // Serialising can take long, and the log must keep accepting entries meanwhile.
         drop(inner);
-        let mut written = write(&mut shared.lock());
+        let mut state = shared.lock();
+        let mut written = write(&mut state);
         if matches!(written, Err(StateError::NeedsHistories)) {
-            let read = self.read_histories(&self.lock());
-            written = read.and_then(|()| write(&mut shared.lock()));
+            written = self.read_histories(&mut state).and_then(|()| write(&mut state));
         }
+        drop(state);
         // This also applies the entries that were committed while the state was locked.
         self.with(out, |inner, _, _| {
             inner.applied.note_read_back();

@@ -191,7 +191,9 @@ async fn replicas_are_compared_during_writes_and_a_missing_node_is_reported() {
     assert_eq!(last, 1);
     let name = Bytes::from_static(b"last");
     until("a replica has it", || {
-        nodes.iter().all(|node| number(node.replication().query(led[0], count(), name.clone()).0) == Ok(1))
+        nodes
+            .iter()
+            .all(|node| number(node.replication().query(led[0], count(), name.clone()).unwrap().0) == Ok(1))
     })
     .await;
 

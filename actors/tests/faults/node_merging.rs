@@ -44,11 +44,11 @@ async fn gathered(node: &Runtime, partition: PartitionId) -> Set {
 }
 
 fn on_replica(node: &Runtime, partition: PartitionId) -> Option<Set> {
-    set(node.replication().query(partition, all(), Bytes::new()).0).ok()
+    set(node.replication().query(partition, all(), Bytes::new()).unwrap().0).ok()
 }
 
 fn count_of(node: &Runtime, partition: PartitionId) -> u64 {
-    number(node.replication().query(partition, size(), Bytes::new()).0).unwrap_or(0)
+    number(node.replication().query(partition, size(), Bytes::new()).unwrap().0).unwrap_or(0)
 }
 
 fn primary_of(nodes: &[Runtime], partition: PartitionId) -> usize {
