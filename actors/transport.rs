@@ -23,6 +23,7 @@
 //! session never resumes; the next session has another number. Nodes that cannot connect to each other have a session
 //! through a third node (`relay`).
 
+mod announcements;
 mod blocked_threads;
 mod bulk;
 pub mod bulk_stream;
@@ -48,6 +49,7 @@ pub mod request;
 mod session;
 pub mod settings;
 mod socket;
+mod stalls;
 pub mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,6 +101,12 @@ pub trait Backend: Send + Sync + 'static {
     fn start(&self);
     /// See [`Transport::stop`].
     fn stop(&self) -> BoxFuture<'_, ()>;
+    /// See [`Transport::stop_control_threads`].
+    fn stop_control_threads(&self) {}
+    /// See [`Transport::is_application_stalled`]. Default: no thread can block.
+    fn is_application_stalled(&self) -> bool {
+        false
+    }
     /// See [`Transport::subscribe`].
     fn subscribe(&self, subscriber: Subscriber);
     /// See [`Transport::sessions`].
@@ -197,6 +205,16 @@ impl Transport {
     pub async fn stop(&self) {
         self.on_relay(Relay::stop);
         self.backend.stop().await;
+    }
+
+    /// Stops the control runtime. That is the last step of a node's stop, because the arbiter's connections need that runtime too.
+    pub(crate) fn stop_control_threads(&self) {
+        self.backend.stop_control_threads();
+    }
+
+    /// Returns whether the application's runtime has been blocked for so long that this node has left its work to other nodes.
+    pub(crate) fn is_application_stalled(&self) -> bool {
+        self.backend.is_application_stalled()
     }
 
     /// Returns the name and boot id of this node.

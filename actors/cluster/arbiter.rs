@@ -14,7 +14,7 @@ const DEFAULT_PAUSE: Duration = Duration::from_millis(10);
 /// cluster needs its own record.
 ///
 /// Your implementation needs no timeouts. If a call takes too long, the node drops the future and calls
-/// again. The calls run on the application's runtime, and may overlap.
+/// again. The calls may overlap. They run on the threads that renew the node's lease, so they must not block.
 pub trait Arbiter: Send + Sync + 'static {
     /// Returns the record as the last successful swap wrote it, or `None` if there is no record. Never read
     /// the record from a cache or a replica.

@@ -382,6 +382,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;
     let _ = tokio::time::timeout_at(deadline, arbitration::release(parts, was_only_voter)).await;
+    parts.transport.stop_control_threads();
 }
 
 /// Announces this node's departure to the leader. Waits until other nodes serve its partitions, and can write to them

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::transport::SendWindow;
 
 use super::bulk_stream::{BulkSink, BulkStream, Chunk};
@@ -46,7 +47,26 @@ pub(super) async fn open(
     service: Service,
     header: Bytes,
 ) -> Result<BulkSink, LaneError> {
-    let lost = |_| LaneError::Lost { maybe_delivered: false };
+    // A pass expires within seconds, so the connection must not wait for the application's runtime.
+    let connecting = task::spawn_on(&network.control().threads.runtime, connect(Arc::clone(network), link));
+    let mut socket = AbortOnDropHandle::new(connecting).await.map_err(|_| SendError::NoSession)??;
+    socket.move_to(&network.application);
+    let begun = write_frame(&mut socket, service as u8, &header).await;
+    begun.map_err(|_| LaneError::Lost { maybe_delivered: true })?;
+
+    let (chunks, queue) = mpsc::channel(QUEUE_LEN);
+    let (outcome, result) = oneshot::channel();
+    let window = network.settings.bulk_window as u64;
+    task::spawn_on(&network.application, async move {
+        let sent = send(&mut socket, queue, window).await;
+        socket.shut();
+        // The sender may have stopped waiting.
+        drop(outcome.send(sent));
+    });
+    Ok(BulkSink::new(chunks, result))
+}
+
+async fn connect(network: Arc<Network>, link: Arc<Link>) -> Result<Socket, LaneError> {
     let addresses = link.addresses().await;
     let request = |request_id| SystemMessage::RequestPass { request_id };
     let (pass, token) = tokio::select! {
@@ -54,20 +74,8 @@ pub(super) async fn open(
         () = link.closing.cancelled() => return Err(SendError::NoSession.into()),
     };
 
-    let mut socket = network.dial_lane(&link, &addresses, Lane::Bulk, pass, &token).await.map_err(lost)?;
-    let begun = write_frame(&mut socket, service as u8, &header).await;
-    begun.map_err(|_| LaneError::Lost { maybe_delivered: true })?;
-
-    let (chunks, queue) = mpsc::channel(QUEUE_LEN);
-    let (outcome, result) = oneshot::channel();
-    let window = network.settings.bulk_window as u64;
-    task::spawn(async move {
-        let sent = send(&mut socket, queue, window).await;
-        socket.shut();
-        // The sender may have stopped waiting.
-        drop(outcome.send(sent));
-    });
-    Ok(BulkSink::new(chunks, result))
+    let dialled = network.dial_lane(&link, &addresses, Lane::Bulk, pass, &token).await;
+    dialled.map_err(|_| LaneError::Lost { maybe_delivered: false })
 }
 
 async fn send(

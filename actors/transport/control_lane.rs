@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Properties of version 0.16.5 that this module works around:
-//! - ractor announces every remotable actor to every peer, where it has a proxy of 12 KB. So there is only one, the gateway.
+//! - Each remote actor has a proxy of 12 KB on every peer. So tumen has only one, the gateway, and [`announcements`] keeps the
+//!   application's actors out.
 //! - ractor chooses between two sessions by node name, and then by a random number. A restarted node could lose to the
 //!   session of its previous process. So the name contains the boot id, and ractor gets a session only after the
 //!   previous session has closed on this side.
@@ -29,6 +30,7 @@ use ractor_cluster::node::{NodeConnectionMode, NodeServerSessionInformation};
 use ractor_cluster::{
     BoxRead, BoxWrite, ClusterBidiStream, NodeEventSubscription, NodeServer, NodeServerMessage,
 };
+use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tumen_core::SortedMap;
@@ -39,12 +41,13 @@ use super::handshake::{Lane, random_secret};
 use super::link::{Link, SystemMessage};
 use super::network::{Network, OpenError};
 use super::outbox::{Batch, FRAME_LEN_MAX, SYSTEM};
-use super::socket::Socket;
-use super::{Channel, DownReason, Event, Subscriber, progress};
+use super::{Channel, DownReason, Event, Subscriber, announcements, progress};
 use crate::{codec, task};
 
 const SCOPE: &str = "tumen";
 const GROUP: &str = "gateways";
+/// Capacity of the pipe between ractor and a socket, in bytes.
+const PIPE_LEN: usize = 64 << 10;
 
 /// ractor's tables belong to the process, so only one node of a process can be on the network.
 static IS_IN_USE: AtomicBool = AtomicBool::new(false);
@@ -334,7 +337,6 @@ impl ControlLane {
                 after.stop(None);
             }
         }
-        self.threads.stop();
         IS_IN_USE.store(false, Ordering::Release);
     }
 
@@ -367,8 +369,11 @@ impl ControlLane {
 
 /// Passes a session's connection to ractor's node. Returns false if that accepts none any longer.
 pub(super) fn start_session(network: &Network, link: &Link) -> bool {
-    link.agreement.socket.move_to(&network.control().threads.runtime);
-    let stream = Box::new(Stream { socket: link.agreement.socket.clone(), label: link.label() });
+    let (ours, ractors) = tokio::io::duplex(PIPE_LEN);
+    let connected = announcements::connect(ours, link.agreement.socket.clone());
+    task::spawn(link.closing.clone().run_until_cancelled_owned(connected));
+
+    let stream = Box::new(Stream { pipe: ractors, label: link.label() });
     let is_server = link.agreement.dialled.is_none();
     let accepted =
         network.control().server.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server });
@@ -419,13 +424,14 @@ pub(super) async fn send(link: Arc<Link>) {
 
 /// A connection in the form that ractor accepts.
 struct Stream {
-    socket: Socket,
+    pipe: DuplexStream,
     label: String,
 }
 
 impl ClusterBidiStream for Stream {
     fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
-        (Box::new(self.socket.clone()), Box::new(self.socket))
+        let (reader, writer) = tokio::io::split(self.pipe);
+        (Box::new(reader), Box::new(writer))
     }
 
     fn peer_label(&self) -> Option<String> {

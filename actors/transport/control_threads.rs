@@ -1,4 +1,4 @@
-//! Threads for the work that keeps a node in its cluster: the control lane, leases, Raft and membership.
+//! Threads for the work that keeps a node in its cluster: handshakes, the control lane, leases, Raft, membership and the arbiter.
 //!
 //! tokio has no priorities. On the application's runtime, each task switch of a lease renewal would wait
 //! behind a burst of the application's tasks. A task stays on the runtime that started it, and so do the tasks that it starts.

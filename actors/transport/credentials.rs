@@ -48,7 +48,7 @@ impl Credentials {
         ours: &Greeting,
         cookie: &Cookie,
     ) -> Result<Option<Greeting>, HandshakeError> {
-        let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
+        let addresses = super::dialler::resolve(address).await?;
         let stream = super::dialler::connect_any(&addresses).await?;
         let socket = Socket::dial_unknown(stream, self.tls.as_ref()).await?;
         let opened = Opened::dial(socket, ours.protocol, self.encryption).await?;

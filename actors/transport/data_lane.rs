@@ -138,6 +138,10 @@ impl DataLane {
         }
     }
 
+    pub(super) const fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
     /// Starts telling the peer when each request was made. The first frame shows the peer the latency of a request that
     /// hasn't waited.
     pub(super) fn send_times(&self) {

@@ -1,7 +1,7 @@
 //! Dials other nodes, as the decision logic of dialling requires, and performs the dialler's part of the handshake.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,12 @@ const LOOKUP_WITHIN: Duration = Duration::from_secs(30);
 /// Dials all due addresses, until this future is dropped.
 pub(super) async fn run(network: &Arc<Network>) {
     loop {
+        // Failed dials would lengthen the backoff, and so delay the node's return.
+        if network.is_stalled() {
+            network.dials.wake.notified().await;
+            continue;
+        }
+
         let (dials, next) = {
             let mut dial_schedule = network.dial_schedule();
             (dial_schedule.take_due_dials(network.now()), dial_schedule.next_due())
@@ -63,11 +69,20 @@ const fn silent(cause: String) -> DialError {
 
 /// Returns the addresses of `host:port`.
 pub(super) async fn look_up(address: &str) -> Result<Vec<SocketAddr>, DialError> {
-    match timeout(LOOKUP_WITHIN, tokio::net::lookup_host(address)).await {
-        Ok(Ok(found)) => Ok(found.collect()),
+    match timeout(LOOKUP_WITHIN, resolve(address)).await {
+        Ok(Ok(found)) => Ok(found),
         Ok(Err(error)) => Err(silent(format!("the host name has no address, {error}"))),
         Err(_) => Err(silent(format!("the host name was not looked up within {LOOKUP_WITHIN:?}"))),
     }
+}
+
+/// Like tokio's `lookup_host`, which would wait for the application's blocking pool.
+pub(super) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
+    let address = address.to_owned();
+    task::spawn_blocking_io(move || Ok(address.to_socket_addrs()?.collect())).await?
 }
 
 /// Opens a connection. After a failure, returns what the dial found. `within` begins after the lookup.
@@ -170,7 +185,7 @@ async fn handshake_with(
     network: &Arc<Network>,
     dial: &Dial,
 ) -> Result<Result<NodeName, HandshakeError>, DialError> {
-    if network.is_isolated() {
+    if network.rejects_sessions() {
         return Err(DialError { probe: Probe::Silent, cause: "this node is cut off on purpose".to_owned() });
     }
 

@@ -1,4 +1,5 @@
-//! The task that runs a session, from the moment when two nodes have agreed on it until it is closed.
+//! The task that runs a session, from the moment when two nodes have agreed on it until it is closed. It runs on the
+//! control threads, so a busy application delays neither the opening nor the closing.
 //!
 //! ```text
 //!  admitted ─predecessor gone─▶ control lane opens ─▶ data lane opens with a pass ─▶ up ─▶ closing ─▶ gone
@@ -6,22 +7,22 @@
 //!                                                     acceptor: is up when it receives Ready
 //! ```
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::transport::{Connection, SilenceDetector};
 
+use super::data_lane::DataLane;
 use super::handshake::Lane;
 use super::link::{Agreement, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane, progress};
 use crate::{maintenance_timer, task};
-
-/// How long the application's runtime may be blocked. Without this limit, the control threads would keep renewing the
-/// lease of a node that handles no calls.
-const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Makes a connection, on which both nodes have agreed, the session with that peer. Returns false if another connection that
 /// was agreed on at the same time takes precedence. `replaces` is a session that the peer certainly no longer holds.
@@ -51,11 +52,7 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
             },
             () = link.closing.cancelled() => {}
         }
-        tokio::select! {
-            biased;
-            () = link.closing.cancelled() => {}
-            () = run_data_lane(&network, &link) => {}
-        }
+        run_data_lane(&network, &link).await;
     }
     end(&network, &link, started).await;
 }
@@ -64,11 +61,11 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
 async fn open(network: &Arc<Network>, link: &Arc<Link>, data_pass: Option<oneshot::Receiver<Pass>>) {
     link.ractor.gateway_found.cancelled().await;
 
-    let runtime = &network.control().threads.runtime;
-    task::spawn_on(runtime, control_lane::send(Arc::clone(link)));
+    task::spawn(control_lane::send(Arc::clone(link)));
     let bypass = bypass::open_when_needed(Arc::clone(network), Arc::clone(link));
-    task::spawn_on(runtime, link.closing.clone().run_until_cancelled_owned(bypass));
-    spawn_heartbeats(network, link);
+    task::spawn(link.closing.clone().run_until_cancelled_owned(bypass));
+    let heartbeats = send_heartbeats(Arc::clone(network), Arc::clone(link));
+    task::spawn(link.closing.clone().run_until_cancelled_owned(heartbeats));
 
     match data_pass {
         Some(pass) => {
@@ -90,35 +87,47 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>, data_pass: Option<onesho
     link.up.cancelled().await;
 }
 
-/// Runs the data lane, and closes the session when the lane closes.
+/// Runs the data lane on the application's runtime, where its calls are made and served. Returns once the session is closing, and
+/// the lane delivers nothing any more.
 async fn run_data_lane(network: &Arc<Network>, link: &Arc<Link>) {
     let Some(lane) = link.lane.get() else { return };
-    link.close(data_lane::run(&**network, lane).await);
+    if link.closing.is_cancelled() {
+        return;
+    }
+
+    lane.socket().move_to(&network.application);
+    let polling = Arc::new(Mutex::new(()));
+    let running =
+        poll_until_closing(Arc::clone(network), Arc::clone(link), Arc::clone(lane), Arc::clone(&polling));
+    let _task = AbortOnDropHandle::new(task::spawn_on(&network.application, running));
+
+    link.closing.cancelled().await;
+    // This waits only for a poll that is in progress. The task's exit would wait for the application's run queue.
+    drop(polling.lock().await);
 }
 
-/// Must run before the session is up. The control threads bring it up even if the application's runtime is blocked by then.
-fn spawn_heartbeats(network: &Arc<Network>, link: &Arc<Link>) {
-    let is_running = Arc::new(AtomicBool::new(true));
-    let heartbeats = send_heartbeats(Arc::clone(network), Arc::clone(link), Arc::clone(&is_running));
-    task::spawn_on(
-        &network.control().threads.runtime,
-        link.closing.clone().run_until_cancelled_owned(heartbeats),
-    );
-    task::spawn(link.closing.clone().run_until_cancelled_owned(async move {
-        loop {
-            tokio::time::sleep(STALLED_AFTER / 10).await;
-            is_running.store(true, Ordering::Relaxed);
-        }
-    }));
+/// Holds `polling` during each poll of the lane, and closes the session when the lane closes.
+async fn poll_until_closing(
+    network: Arc<Network>,
+    link: Arc<Link>,
+    lane: Arc<DataLane>,
+    polling: Arc<Mutex<()>>,
+) {
+    let mut running = pin!(data_lane::run(&*network, &lane));
+    let closed = poll_fn(|cx| {
+        // The lock is taken elsewhere only after the session has begun to close.
+        let _polling = polling.try_lock();
+        if link.closing.is_cancelled() { Poll::Ready(DownReason::Closed) } else { running.as_mut().poll(cx) }
+    });
+    link.close(closed.await);
 }
 
 /// Sends a message at every heartbeat. Closes the session when the peer or one of its lanes has been silent for too
-/// many heartbeats, or when the application's runtime no longer sets `is_running`.
-async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc<AtomicBool>) {
+/// many heartbeats.
+async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>) {
     link.up.cancelled().await;
     let every = network.settings.heartbeat_every;
     let mut silence = SilenceDetector::new(network.silent_after(), every);
-    let mut stall = SilenceDetector::new(STALLED_AFTER, every);
     let mut lanes = progress::LaneSilence::new(every);
     let mut ticks = maintenance_timer::Ticks::every(every);
     let mut bytes_read = link.bytes_read();
@@ -133,20 +142,9 @@ async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc
             silence.handle_received();
             bytes_read = now;
         }
-        if is_running.swap(false, Ordering::Relaxed) {
-            stall.handle_received();
-        }
 
         if silence.handle_heartbeat() || lanes.handle_heartbeat(&network, &link) {
             return link.close(DownReason::Silence);
-        }
-        if stall.handle_heartbeat() {
-            tracing::error!(
-                peer = %link.session.peer, limit = ?STALLED_AFTER,
-                "application blocks its async runtime, session closed so that other nodes take over; use spawn_blocking"
-            );
-            link.close(DownReason::Disconnected);
-            return link.agreement.socket.shut();
         }
     }
 }

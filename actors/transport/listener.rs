@@ -39,7 +39,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
 
     loop {
         let (stream, address) = match listener.accept().await {
-            Ok(_) if network.is_isolated() => continue,
+            Ok(_) if network.rejects_sessions() => continue,
             // A port for both families reports an IPv4 caller as `::ffff:…`.
             Ok((stream, address)) => (stream, SocketAddr::new(address.ip().to_canonical(), address.port())),
             Err(error) => {
@@ -162,12 +162,11 @@ async fn accept_connection(
                 proofs.write_welcome(&mut socket).await?;
             } else if opening.lane == Lane::Bypass {
                 proofs.write_welcome(&mut socket).await?;
-                let runtime = &network.control().threads.runtime;
-                socket.move_to(runtime);
-                task::spawn_on(runtime, bypass::receive(Arc::clone(network), link, socket));
+                task::spawn(bypass::receive(Arc::clone(network), link, socket));
             } else {
                 proofs.write_welcome(&mut socket).await?;
-                task::spawn(bulk::receive(Arc::clone(network), link, socket));
+                socket.move_to(&network.application);
+                task::spawn_on(&network.application, bulk::receive(Arc::clone(network), link, socket));
             }
             Ok(())
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -31,6 +32,7 @@ use super::{
     Channel, Cookies, DownReason, Event, GreetingFactory, Handler, Handlers, SendError, Serve, ServeBulk,
     Service, Session, Settings, SettingsError, Transport, progress,
 };
+use crate::task;
 
 /// Delay before data from the session that holds a node name counts as a sign of life. A process that was just killed
 /// may leave unread bytes behind, but its connections close.
@@ -81,7 +83,6 @@ fn open_with(
         settings.check()?;
         let listener = listener.try_clone()?;
         listener.set_nonblocking(true)?;
-        let listener = tokio::net::TcpListener::from_std(listener)?;
 
         let local = greet().info.id;
         crate::trace::NODE.get_or_init(|| local.node.clone());
@@ -105,7 +106,8 @@ fn open_with(
                 connection_count: AtomicU64::new(0),
             },
             control: OnceLock::new(),
-            listener: Mutex::new(Some(listener)),
+            application: Handle::current(),
+            listener: Mutex::default(),
             counts: Counters::default(),
             stopping: CancellationToken::new(),
         });
@@ -113,6 +115,16 @@ fn open_with(
         network.handlers.write().requests[Service::Progress as usize] = Some(progress::server(&network));
 
         let control = ControlLane::open(&network).await?;
+        let listener = task::in_runtime(control.threads.runtime.clone(), async {
+            tokio::net::TcpListener::from_std(listener)
+        });
+        match listener.await {
+            Ok(listener) => *network.listener.lock() = Some(listener),
+            Err(error) => {
+                control.stop().await;
+                return Err(error.into());
+            }
+        }
         // The cell is empty, so this cannot fail.
         drop(network.control.set(control));
         Ok(Transport::new(Arc::new(network)))
@@ -137,6 +149,8 @@ pub(super) struct Network {
     passes: Mutex<Passes>,
     pub(super) dials: Dials,
     control: OnceLock<ControlLane>,
+    /// The runtime for data lanes and bulk transfers, once they are open. All else runs on the control threads.
+    pub(super) application: Handle,
     listener: Mutex<Option<tokio::net::TcpListener>>,
     pub(super) counts: Counters,
     pub(super) stopping: CancellationToken,
@@ -161,8 +175,16 @@ struct Links {
     /// The last session of each name, until it is gone. The next one waits for that.
     last: SortedMap<NodeName, Arc<Link>>,
     last_number: u64,
-    /// True while no session may begin.
+    /// True while the node is isolated on purpose.
     is_isolated: bool,
+    /// True while the application [blocks its runtime](super::stalls).
+    is_stalled: bool,
+}
+
+impl Links {
+    const fn rejects_sessions(&self) -> bool {
+        self.is_isolated || self.is_stalled
+    }
 }
 
 /// Passes that were issued and not used yet.
@@ -239,8 +261,22 @@ impl Network {
 
     // Sessions.
 
-    pub(super) fn is_isolated(&self) -> bool {
-        self.links().is_isolated
+    /// Returns whether no session may begin now.
+    pub(super) fn rejects_sessions(&self) -> bool {
+        self.links().rejects_sessions()
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.links().is_stalled
+    }
+
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        self.links().is_stalled = is_stalled;
+        self.dials.wake.notify_one();
+    }
+
+    pub(super) fn all_links(&self) -> Vec<Arc<Link>> {
+        self.links().by_connection.values().cloned().collect()
     }
 
     pub(super) fn holder(&self, peer: &NodeBoot) -> Holder {
@@ -272,7 +308,7 @@ impl Network {
             }
         }
         if links.by_connection.contains_key(&connection.id)
-            || links.is_isolated
+            || links.rejects_sessions()
             || self.stopping.is_cancelled()
         {
             return None;
@@ -361,7 +397,7 @@ impl Network {
     }
 
     pub(super) fn close_all(&self) -> Vec<Arc<Link>> {
-        let links: Vec<_> = self.links().by_connection.values().cloned().collect();
+        let links = self.all_links();
         for link in &links {
             link.close(DownReason::Stopped);
         }

@@ -135,7 +135,7 @@ impl Socket {
         let _entered = runtime.enter();
         match self.tcp.load().as_fd().try_clone_to_owned().and_then(|copy| TcpStream::from_std(copy.into())) {
             Ok(moved) => self.tcp.store(Arc::new(moved)),
-            Err(error) => tracing::debug!(%error, "connection stays on the application's runtime"),
+            Err(error) => tracing::debug!(%error, "connection stays on its runtime"),
         }
     }
 

@@ -84,13 +84,18 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Starts the tasks of a node that has an arbiter.
 pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
-    let lifecycle = &parts.lifecycle;
-    lifecycle.spawn_until_stopping(run_rounds(Arc::clone(parts), Arc::clone(arbitration)));
-    lifecycle.spawn_until_stopping(borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
+    spawn(parts, run_rounds(Arc::clone(parts), Arc::clone(arbitration)));
+    spawn(parts, borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
     if !parts.identity.info.is_caller() {
-        lifecycle.spawn_until_stopping(losses::follow(Arc::clone(parts), Arc::clone(arbitration)));
+        spawn(parts, losses::follow(Arc::clone(parts), Arc::clone(arbitration)));
         keeping::start(parts, arbitration);
     }
+}
+
+/// Runs a task on the control threads, because a permit must not expire behind the application's tasks. That applies to every task
+/// that uses the arbiter, since a connection stays on the runtime that has opened it.
+fn spawn(parts: &NodeParts, work: impl Future<Output = ()> + Send + 'static) {
+    parts.lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), Box::pin(work));
 }
 
 async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
@@ -103,6 +108,11 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
             () = arbitration.round_wanted.notified() => arbitration.failure().is_none(),
             () = ticks.tick() => false,
         };
+        // A node that can't serve has to let the record expire, so that another node can take over.
+        if parts.transport.is_application_stalled() {
+            continue;
+        }
+
         check_bootstrap(&parts, &arbitration);
         let local = collect_facts(&parts, &arbitration);
         if !is_urgent && read_at.is_some_and(|at| local.now.since(at) < pause(&parts, &arbitration, &local)) {
@@ -114,7 +124,7 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
         match outcome {
             Ok(Action::TakeOver) => {
                 let taking_over = takeover::take_over(Arc::clone(&parts), Arc::clone(&arbitration));
-                parts.lifecycle.spawn_until_stopping(taking_over);
+                spawn(&parts, taking_over);
             }
             Ok(Action::Wait(Obstacle::OtherRecord)) => sharing::end_unless_member(&parts),
             Ok(Action::Leave) => takeover::leave(&parts, &arbitration).await,

@@ -135,7 +135,12 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
         Arc::clone(parts),
         snapshots.subscribe_each(),
     ));
-    lifecycle.spawn_until_stopping(snapshot_distribution::follow_announcements(Arc::clone(parts)));
+    let control = parts.transport.control_runtime();
+    let harmless = snapshot_distribution::follow_harmless(Arc::clone(parts), snapshots.subscribe_each());
+    lifecycle.spawn_on_until_stopping(&control, Box::pin(harmless));
+    let announcements = snapshot_distribution::follow_announcements(Arc::clone(parts));
+    lifecycle.spawn_on_until_stopping(&control, Box::pin(announcements));
+
     lifecycle.spawn_until_stopping(cluster_config::follow(Arc::clone(configuration)));
     lifecycle
         .spawn_until_stopping(Arc::clone(&parts.rollback_detector).follow(parts.runtime.lease_guard.clone()));

@@ -16,7 +16,7 @@ pub(crate) use self::partitions::{LostPartitions, PausedFailbacks};
 use self::reachability::Outage;
 pub(crate) use self::reachability::{ConnectedPeers, ConnectivityWatch};
 use self::snapshot_progress::SnapshotPull;
-pub(crate) use self::snapshot_progress::{AppliedSnapshot, SnapshotConsumer};
+pub(crate) use self::snapshot_progress::{AppliedSnapshot, SnapshotConsumer, takes_nothing};
 pub(crate) use self::voters::KnownVoters;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::snapshots::Snapshots;

@@ -28,6 +28,7 @@ use crate::node::consensus::raft_events::{SnapshotFrame, assignments_topic};
 use crate::node::consensus::{leader_requests, lease_setting};
 use crate::node::deploys::older_nodes;
 use crate::node::health::events::Event;
+use crate::node::membership::cluster_view::takes_nothing;
 use crate::node::membership::{lost_members, side_changes};
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering;
@@ -102,6 +103,24 @@ pub(crate) async fn follow_announcements(parts: Arc<Opaque<NodeParts>>) {
                 tracing::warn!(from = %message.publisher, %error, "malformed snapshot announcement dropped");
             }
         }
+    }
+}
+
+/// Keeps the lease from waiting for the application's runtime, if a snapshot takes nothing from this node.
+pub(crate) async fn follow_harmless(parts: Arc<Opaque<NodeParts>>, mut snapshots: Receiver<Arc<Snapshot>>) {
+    let mut previous: Option<Arc<Snapshot>> = None;
+    loop {
+        let next = match snapshots.recv().await {
+            Ok(snapshot) => snapshot,
+            Err(RecvError::Lagged(_)) => continue,
+            Err(RecvError::Closed) => return,
+        };
+
+        let released = parts.runtime.lease.releases();
+        if previous.is_some_and(|previous| takes_nothing(&parts.id, &released, &previous, &next)) {
+            parts.view.applied_snapshot.record_harmless(Arc::clone(&next), &parts.runtime.ports.lease_keeper);
+        }
+        previous = Some(next);
     }
 }
 

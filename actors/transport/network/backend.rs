@@ -18,7 +18,7 @@ use crate::task;
 use crate::transport::link::SystemMessage;
 use crate::transport::{
     Backend, BulkSink, Channel, Counts, Deadline, DownReason, Handler, LaneError, Probe, ReplyHandler,
-    SendError, Serve, ServeBulk, Service, Session, Subscriber, bulk, dialler, listener,
+    SendError, Serve, ServeBulk, Service, Session, Subscriber, bulk, dialler, listener, stalls,
 };
 
 /// Deadline for the peers to receive this node's last messages.
@@ -42,6 +42,7 @@ impl Backend for Arc<Network> {
             tokio::select! {
                 () = listener::accept(&network, listener) => {}
                 () = dialler::run(&network) => {}
+                () = stalls::watch(&network) => {}
                 () = network.control().ended() => {
                     tracing::error!("ractor node exited, closing all sessions");
                     network.stopping.cancel();
@@ -50,7 +51,7 @@ impl Backend for Arc<Network> {
                 () = network.stopping.cancelled() => {}
             }
         };
-        task::spawn(accepting);
+        task::spawn_on(&self.control_runtime(), accepting);
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {
@@ -76,6 +77,14 @@ impl Backend for Arc<Network> {
             drop(self.change_handlers(std::mem::take));
         }
         .boxed()
+    }
+
+    fn stop_control_threads(&self) {
+        self.control().threads.stop();
+    }
+
+    fn is_application_stalled(&self) -> bool {
+        self.is_stalled()
     }
 
     fn subscribe(&self, subscriber: Subscriber) {

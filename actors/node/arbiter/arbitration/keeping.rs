@@ -80,13 +80,11 @@ impl Outlook {
 
 /// Starts the tasks of a node whose arbiter keeps a copy.
 pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
-    parts.lifecycle.spawn_until_stopping(write_copies(Arc::clone(parts), Arc::clone(arbitration)));
-    parts
-        .lifecycle
-        .spawn_until_stopping(restoring::restore_directories(Arc::clone(parts), Arc::clone(arbitration)));
+    super::spawn(parts, write_copies(Arc::clone(parts), Arc::clone(arbitration)));
+    super::spawn(parts, restoring::restore_directories(Arc::clone(parts), Arc::clone(arbitration)));
     if let Some(user) = arbitration.unwanted_copy.lock().take() {
         let store = Store::new(user, arbitration.window, arbitration.cookies.clone());
-        parts.lifecycle.spawn_until_stopping(erase(Arc::clone(parts), store, arbitration.window));
+        super::spawn(parts, erase(Arc::clone(parts), store, arbitration.window));
     }
 }
 
