@@ -330,8 +330,8 @@ impl Names {
     /// name.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
         // With an arbiter, a node that is no member can take over too.
-        let is_alone =
-            snapshot.servers().all(|it| *it.id() == self.parts.peers.me && !it.info.shows(Mark::Arbiter));
+        let me = &self.parts.peers.me.node;
+        let is_alone = snapshot.servers().all(|it| it.name() == me && !it.info.shows(Mark::Arbiter));
         self.parts.actor_tracker.set_alone(is_alone);
         self.parts.table.handle_snapshot(snapshot);
         self.parts.reclaimer.handle_snapshot(snapshot);

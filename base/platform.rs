@@ -54,6 +54,17 @@ pub struct TcpProgress {
     pub unanswered: u8,
 }
 
+/// Exits the process without running exit handlers or flushing any stream, because those can block. Unlike a signal, this also
+/// works in process 1 of a container.
+#[allow(unsafe_code, reason = "neither std nor rustix has `_exit`")]
+pub fn exit_immediately(status: i32) -> ! {
+    // SAFETY: POSIX gives `_exit` this signature, and no precondition.
+    unsafe extern "C" {
+        safe fn _exit(status: std::ffi::c_int) -> !;
+    }
+    _exit(status)
+}
+
 /// Time on the clock of leases. It counts while the machine sleeps, which `std::time::Instant` does on neither system.
 #[inline]
 pub fn lease_time() -> Duration {

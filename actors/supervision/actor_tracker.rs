@@ -81,6 +81,8 @@ pub(super) struct TrackerRecords {
     lease_returned: tokio::sync::Notify,
     /// True if the newest snapshot has no other node that could take over.
     is_alone: AtomicBool,
+    /// True once a snapshot of this boot has had such a node.
+    has_had_peers: AtomicBool,
     queue_budget: Arc<QueueBudget>,
     crashes: Crashes,
     limits: Limits,
@@ -116,6 +118,7 @@ impl ActorTracker {
             is_lease_awaited: AtomicBool::new(false),
             lease_returned: tokio::sync::Notify::new(),
             is_alone: AtomicBool::new(false),
+            has_had_peers: AtomicBool::new(false),
             queue_budget: Arc::default(),
             crashes: Crashes::default(),
             limits: Limits::default(),
@@ -499,7 +502,13 @@ impl ActorTracker {
     }
 
     pub(crate) fn set_alone(&self, is_alone: bool) {
+        self.0.has_had_peers.fetch_or(!is_alone, Ordering::SeqCst);
         self.0.is_alone.store(is_alone, Ordering::SeqCst);
+    }
+
+    /// Returns whether this node has been alone in each snapshot since its start, so that no other node runs any of its actors.
+    pub fn has_always_been_alone(&self) -> bool {
+        self.is_alone() && !self.0.has_had_peers.load(Ordering::SeqCst)
     }
 
     /// Returns whether no other node can take over when the lease expires.
@@ -519,7 +528,7 @@ impl ActorTracker {
         Duration::from_nanos(now.saturating_sub(self.0.lease_end.load(Ordering::SeqCst)))
     }
 
-    fn has_lease(&self) -> bool {
+    pub(super) fn has_lease(&self) -> bool {
         self.0.lease_clock.now().as_nanos() < self.0.lease_end.load(Ordering::SeqCst)
     }
 

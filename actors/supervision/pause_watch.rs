@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::actor_tracker::ActorTracker;
+use super::jobs::DROP_AFTER;
 use super::supervised_instance::{Instance, InterruptReason};
 use super::watchdog::Watchdog;
 
@@ -38,12 +39,22 @@ impl PauseWatch {
 
         // All handlers count from when the lease expired. Otherwise the waiters of a connection pool would hold its
         // connections in turn.
-        for instance in self.actor_tracker.instances(Instance::is_busy) {
-            for (_, waiter) in &mut instance.waiting.lock().waiters {
-                if waiter.may_hold && self.paused_for >= waiter.paused_limit.unwrap_or(self.default_limit) {
-                    waiter.order = Some(InterruptReason::Drop);
-                    waiter.waker.wake_by_ref();
-                }
+        abort_paused(&self.actor_tracker, |limit| self.paused_for >= limit.unwrap_or(self.default_limit));
+    }
+}
+
+/// Aborts the paused code of jobs, and other code whose limit is as short.
+pub(super) fn abort_paused_jobs(actor_tracker: &ActorTracker) {
+    abort_paused(actor_tracker, |limit| limit.is_some_and(|limit| limit <= DROP_AFTER));
+}
+
+/// `is_due` receives the limit that the code's kind has declared.
+fn abort_paused(actor_tracker: &ActorTracker, is_due: impl Fn(Option<Duration>) -> bool) {
+    for instance in actor_tracker.instances(Instance::is_busy) {
+        for (_, waiter) in &mut instance.waiting.lock().waiters {
+            if waiter.may_hold && is_due(waiter.paused_limit) {
+                waiter.order = Some(InterruptReason::Drop);
+                waiter.waker.wake_by_ref();
             }
         }
     }

@@ -458,10 +458,18 @@ impl Guard<'_> {
 
     #[inline]
     fn check_replaced(&self) -> Result<(), Interrupted> {
-        if self.supervised.is_replaced() {
+        if self.supervised.is_replaced() && !self.outlasts_replacement() {
             return Err(Interrupted::Replaced);
         }
         Ok(())
+    }
+
+    /// `on_stop` is skipped only on a node that has lost the actor together with its lease.
+    #[cold]
+    fn outlasts_replacement(&self) -> bool {
+        self.activity == HandlerKind::Stop
+            && self.entity.is_none()
+            && self.supervised.instance().has_kept_lease()
     }
 
     #[cold]

@@ -57,6 +57,10 @@ pub(super) struct Instance {
     /// Lets the watchdog skip an idle actor without taking its lock.
     has_waiters: AtomicBool,
     is_replaced: AtomicBool,
+    /// True if the node had a lease when the instance was replaced.
+    has_kept_lease: AtomicBool,
+    /// True if the instance has exited, except for code that nothing can abort.
+    rejects_orders: AtomicBool,
     is_restart_wanted: AtomicBool,
     on_restart: OnceLock<OnRestart>,
     mailbox: OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
@@ -133,6 +137,8 @@ impl SupervisedInstance {
             waiting: Mutex::default(),
             has_waiters: AtomicBool::new(false),
             is_replaced: AtomicBool::new(false),
+            has_kept_lease: AtomicBool::new(false),
+            rejects_orders: AtomicBool::new(false),
             is_restart_wanted: AtomicBool::new(false),
             on_restart: OnceLock::new(),
             mailbox: OnceLock::new(),
@@ -197,11 +203,19 @@ impl SupervisedInstance {
     }
 
     /// Marks the instance as replaced. Another instance may run from now on, so none of its code is polled
-    /// again. Call this before the node's next lease is valid.
+    /// again, except for its stop hook if the node has a lease now. Call this before the node's next lease is valid.
     pub fn replace(&self) {
+        if !self.is_replaced() {
+            self.instance().has_kept_lease.store(self.actor_tracker().has_lease(), Ordering::SeqCst);
+        }
         self.instance().is_replaced.store(true, Ordering::SeqCst);
         self.request_stop();
         self.instance().waiting.lock().wake();
+    }
+
+    /// Declares that an operator's restart would have no effect any more.
+    pub(crate) fn reject_orders(&self) {
+        self.instance().rejects_orders.store(true, Ordering::Relaxed);
     }
 
     /// Logs and counts that the caller is about to kill the actor.
@@ -445,7 +459,13 @@ impl Instance {
 
     /// Returns whether an operator's orders for its actor are meant for this instance.
     pub(super) fn takes_orders(&self) -> bool {
-        self.link.is_none() && !self.is_replaced()
+        self.link.is_none() && !self.is_replaced() && !self.rejects_orders.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the instance, or its parent, was replaced while the node had a lease.
+    pub(super) fn has_kept_lease(&self) -> bool {
+        self.has_kept_lease.load(Ordering::SeqCst)
+            || self.link.as_ref().is_some_and(|it| it.parent.has_kept_lease())
     }
 
     pub(super) fn handling(&self, now: Instant) -> Option<Handling> {

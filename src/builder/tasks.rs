@@ -66,10 +66,10 @@ impl<C> Builder<C> {
     /// - Another node can start the child only after that lease has expired. That node then waits 2.5 s before it calls
     ///   the function. The child's status is `starting` meanwhile.
     /// - The wait is skipped if the previous instance's node has reported its end, as after a move or after the function
-    ///   has returned.
-    /// - **If a job is still running when another node could start it, its process exits** with status 1, and logs why.
-    ///   That is 2.1 s after the node has lost its lease, or 1 s after it has stopped. An election, or a job that stops in
-    ///   time, never ends a process.
+    ///   has returned. It is also skipped on a cluster's only node.
+    /// - **If a job is still blocking a thread when another node could start it, its process exits** with status 1, and logs why.
+    ///   That is 2.1 s after the node has lost its lease, or 1 s after it has stopped. A job that is only waiting never
+    ///   causes an exit, and neither does a job on a lone node without an arbiter.
     ///
     /// Two invocations can still overlap while the process is frozen, or with `consistency = "available"`. When a frozen
     /// process resumes, it drops the future as soon as it learns of the new instance, or after 1 s. If the process resumes

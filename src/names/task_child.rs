@@ -9,7 +9,7 @@
 //!  new node                 └─ at the earliest: the child starts ─ 2.5 s ─▶ the function is called
 //! ```
 //!
-//! If the predecessor's node has reported its exit, the function has certainly been dropped, and the successor does not wait.
+//! The successor doesn't wait if the predecessor's node has reported the exit, or if the cluster has had no other node.
 //! [`tumen_actors::supervision::jobs`] covers work that can't be dropped.
 
 use std::any::Any;
@@ -149,9 +149,8 @@ impl Child for TaskChild {
 
         let job = cx.info.job.clone().ok_or_else(|| Error::failed("its kind is not that of a task"))?;
 
-        if cx.handed() != Some(&handover_for(known.restarts)) {
-            wait_for_predecessor(cx).await?;
-        }
+        let has_proof_of_exit = cx.handed() == Some(&handover_for(known.restarts));
+        wait_for_predecessors(cx, &job, has_proof_of_exit).await?;
         job.set_proof_of_exit(handover_for(known.restarts.saturating_add(1)));
 
         let node = cx.node_handle();
@@ -201,7 +200,7 @@ impl DeclaredTask {
             let job = context.job();
             tokio::select! {
                 biased;
-                result = job.call(async { function(own).await }) => result?,
+                result = job.call(async move { function(own).await }) => result?,
                 failure = watch_readiness(job, ready_within) => return Err(failure),
             }
             if !context.is_stopping() {
@@ -250,7 +249,7 @@ async fn attempt_run(
     done: oneshot::Sender<Result<(), String>>,
 ) -> Result<(), Failure> {
     let job = context.job().clone();
-    match job.call(async { function(context).await }).await {
+    match job.call(async move { function(context).await }).await {
         // Only the stop signal can tell the blocking work to return.
         Err(failure) if !job.has_returned() => return Err(failure),
         result => {
@@ -288,10 +287,22 @@ fn handover_for(restarts: u32) -> Bytes {
     format!("task ended before start {restarts}").into()
 }
 
-async fn wait_for_predecessor(cx: &mut ChildContext<TaskChild>) -> Result<()> {
+async fn wait_for_predecessors(
+    cx: &mut ChildContext<TaskChild>,
+    job: &JobInstance,
+    has_proof_of_exit: bool,
+) -> Result<()> {
+    let actor_tracker = cx.node_handle().runtime().lease_guard().actor_tracker().clone();
+    let exited = async {
+        if !has_proof_of_exit && !actor_tracker.has_always_been_alone() {
+            tokio::time::sleep(TAKEOVER_DELAY).await;
+        }
+        actor_tracker.jobs().wait_for_predecessors(job).await;
+    };
+
     tokio::select! {
         biased;
+        () = exited => Ok(()),
         () = cx.stopping() => Err(Error::failed("it was stopped before it started")),
-        () = tokio::time::sleep(TAKEOVER_DELAY) => Ok(()),
     }
 }

@@ -5,7 +5,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::supervision::StopSignal;
 use tumen_actors::supervision::jobs::JobInstance;
-use tumen_actors::task;
 use tumen_actors::tasks::Watchdog;
 use tumen_core::names::{FencingToken, Name};
 
@@ -95,11 +94,12 @@ impl<T> TaskContext<T> {
         self.job.set_working();
     }
 
-    /// Runs blocking work on tokio's threads for such work, as a part of this job. The work begins immediately.
+    /// Runs blocking work on tokio's threads for such work, as a part of this job. The work begins as soon as a thread is free.
     ///
     /// A thread can't be aborted, so tumen starts no further call of the function until the work has returned. Let the work check
     /// [`Self::is_stopping`] at least twice a second. **If the work is still running when another node could start the job, the
-    /// process exits.** That is 2.1 s after the node has lost its lease, or 1 s after it has stopped.
+    /// process exits.** That is 2.1 s after the node has lost its lease, or 1 s after it has stopped. Work that is still waiting for a
+    /// thread by then never begins.
     ///
     /// ```no_run
     /// # fn compress_next_file() {}
@@ -116,19 +116,14 @@ impl<T> TaskContext<T> {
     /// ```
     ///
     /// # Errors
-    /// The work has panicked.
+    /// The work has panicked, or the job was stopped before the work began.
     pub fn spawn_blocking<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> BoxFuture<'static, Result<R>> {
-        let tracked = self.job.track_thread();
-        // A simulation needs a real thread too, because the work may wait for the stop signal.
-        let thread = task::spawn_blocking_io(move || {
-            let _tracked = tracked;
-            work()
-        });
+        let work = self.job.spawn_blocking(work);
         Box::pin(async {
-            thread.await.map_err(|err| Error::failed(format!("its blocking work failed: {err}")))
+            work.await.map_err(|err| Error::failed(format!("its blocking work failed: {err}")))
         })
     }
 

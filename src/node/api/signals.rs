@@ -100,7 +100,6 @@ impl Node {
     /// `tumen-cli`; it may change in every version.
     #[doc(hidden)]
     pub async fn run(&self, mut signals: Signals) -> Result<()> {
-        self.runtime().lease_guard().actor_tracker().jobs().own_process();
         loop {
             tokio::select! {
                 action = signals.next() => match action {

@@ -520,7 +520,7 @@ impl ChildActor {
         let supervised = &self.control.supervised;
         self.tasks.close();
         // A successor must not continue with memory from before a restore.
-        if moves && !self.lease_guard.restore_pause().blocks_calls() {
+        if moves && !supervised.is_replaced() && !self.lease_guard.restore_pause().blocks_calls() {
             match supervised
                 .run(HandlerKind::HandOver, host.hand_over())
                 .within(self.control.stop_limit())

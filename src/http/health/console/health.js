@@ -50,7 +50,7 @@ const ADVICE = {
   dead_letters: "List the dead letters with `tumen messages dead`, then retry or drop them.",
   indexes_not_ready: "Wait until the index is built. `tumen status` shows the progress, and any entity that blocks the build.",
   entities_unreadable: "Deploy a version that can read these entities, or use `tumen entity show` and `tumen entity delete`.",
-  actor_blocking: "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
+  actor_blocking: "tumen can't abort code that blocks a thread. Move a handler's long work to another thread, and let that work check `is_stopping()`. If the code never returns, restart its node.",
   actor_stuck: "Find out what the handler is waiting for, or run `tumen actors restart child NAME` (or `worker`, or `entity`). You can also set `restart_after` or a longer `stuck_after` for this kind of actor.",
   actor_keeps_failing: "Fix the cause or deploy a fix. This warning clears once the failures stop. A run that hangs never fails by itself: `tumen actors restart child NAME` aborts it, and a watchdog (`task_watchdog`) does so automatically.",
   actor_overloaded: "Send less to this actor, or make its handlers faster. If many actors are overloaded, check any pool or service that they share. `tumen top` shows their load. If handlers call this actor after they have changed state, as in a transfer, a rejected call leaves their work half done. To prevent that, name a limit on those handlers, or let them send it a message.",

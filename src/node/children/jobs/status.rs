@@ -178,7 +178,8 @@ impl<'a> JobSurvey<'a> {
 
         let is_declared = Name::new(&job.name).is_ok_and(|name| self.declaration(&name).is_some());
         let pause = self.node.runtime().lease_guard().restore_pause();
-        let has_fault = [Trouble::KeepsFailing, Trouble::FailsToStart].into_iter().any(has_problem);
+        let has_fault =
+            [Trouble::KeepsFailing, Trouble::FailsToStart, Trouble::Blocking].into_iter().any(has_problem);
         if has_problem(Trouble::Undeclared) || (claims.is_empty() && !is_declared && !job.is_paused) {
             job.state = JobState::Undeclared;
             job.last_error =

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::task;
 use tumen_core::ids::name::Shown;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::{ActorName, Role};
+use tumen_core::supervision::{ActorName, Role, Trouble};
 use tumen_core::{NodeName, PartitionId};
 
+use super::unhealthy::TroubledActor;
 use crate::entity_kinds::OwnKinds;
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
@@ -111,10 +112,22 @@ impl Restarts {
         if responses.contains(&None) {
             return Err(CallError::Timeout { maybe_applied: true }.into());
         }
+        if let Some(TroubledActor { node, detail, .. }) = self.find_blocking(actor) {
+            return Err(Error::rejected(format!(
+                "the {actor} on {node} can't be restarted: {detail}; nothing was changed; restart that node"
+            )));
+        }
         crate::node::membership::unavailability::check_members(self.cluster.runtime())?;
         Err(Error::NotFound(format!(
             "found no {actor}; nothing was changed; `tumen actors` lists the troubled ones"
         )))
+    }
+
+    /// Returns the report of a child whose code blocks a thread.
+    fn find_blocking(&self, actor: &ActorId) -> Option<TroubledActor> {
+        let Target::Child { name } = &actor.0 else { return None };
+        let all = TroubledActor::all(self.cluster.runtime());
+        all.into_iter().find(|it| it.trouble == Trouble::Blocking && it.name == *name)
     }
 
     /// `None`: the node did not answer.

@@ -18,6 +18,11 @@ const REPORT_DELAY_AFTER: Duration = Duration::from_secs(3);
 /// Interval at which the wait for such a task checks whether anybody still needs its end.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+const TASK_BLOCKS: &str = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
+                           or drain, waits until that work returns or this process exits";
+const WORK_BLOCKS: &str = "its function has exited or was aborted, but its work in `cx.spawn_blocking` continues. The job \
+                           can neither run again nor move until that work returns or this process exits";
+
 impl ChildActor {
     /// Handles the next message from the tasks. Returns an exit if a task or a linked actor has caused one.
     pub(super) async fn serve_tasks(
@@ -84,6 +89,7 @@ impl ChildActor {
         let mut ended = pin!(async {
             self.tasks.wait_for_aborted().await;
             if let Some(job) = job {
+                job.revoke();
                 job.wait_for_threads().await;
             }
         });
@@ -96,13 +102,10 @@ impl ChildActor {
                 break;
             }
             if reported.is_none() && begun.elapsed() >= REPORT_DELAY_AFTER {
-                let detail = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
-                              or drain, waits until that work returns or this process exits";
-                reported = Some(supervised.actor_tracker().report(
-                    supervised.actor().clone(),
-                    Trouble::Blocking,
-                    detail,
-                ));
+                supervised.reject_orders();
+                let detail = if job.is_some_and(|job| job.has_threads()) { WORK_BLOCKS } else { TASK_BLOCKS };
+                let actor = supervised.actor().clone();
+                reported = Some(supervised.actor_tracker().report(actor, Trouble::Blocking, detail));
             }
         }
 

@@ -10,7 +10,8 @@ use super::survey::Survey;
 const ADVICE: [(Trouble, &str); 13] = [
     (
         Trouble::Blocking,
-        "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
+        "tumen can't abort code that blocks a thread. Move a handler's long work to another thread, and let that work \
+         check `is_stopping()`. If the code never returns, restart its node.",
     ),
     (
         Trouble::Stuck,
