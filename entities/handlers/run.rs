@@ -26,7 +26,6 @@ use tumen_core::entities::handlers::{condition, origin};
 use tumen_core::entities::messages::MessageLocation;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
-use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::reject_reason::{invalid, runtime_rejection};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::{ActorName, HandlerKind};
@@ -137,6 +136,11 @@ impl HandlerRun {
             Box::pin(instance.scope().load_origin(stored)).await.map_err(CallError::from)?;
         }
 
+        if is_reminder {
+            // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
+            Box::pin(oversight.wait_until_durable(&*instance.scope().log)).await?;
+        }
+
         let kind = &*oversight.kind;
         let handler_kind = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
@@ -211,11 +215,6 @@ async fn handle(
     trigger: Trigger,
 ) -> Result<HandlerResult, CallError> {
     let mut entity = object.take().expect("each handler gets its object");
-    if matches!(trigger, Trigger::Reminder(_)) {
-        // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
-        entity.scope().log.make_durable(Changes::default()).await?;
-    }
-
     let is_last = matches!(trigger, Trigger::Deactivate);
     entity.scope().has_handler_begun = false;
     entity.scope().has_rejected = false;

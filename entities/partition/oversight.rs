@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time::Instant;
+use tumen_actors::calls::state_machine::DurableLog;
 use tumen_actors::crashes::Noting;
 use tumen_actors::overload::gate::Gate;
 use tumen_actors::supervision::{Count, Interrupted, SupervisedInstance};
 use tumen_core::crashes::{Suspension, Work};
+use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, HandlerKind, Supervision};
@@ -95,6 +97,23 @@ impl Oversight {
             Poll::Pending => (&mut run).await,
         };
         result.map_err(|err| self.interrupted(handler_kind, err))
+    }
+
+    /// Waits until the log is durable up to its present end. That wait is no part of a handler, so it counts against none of the
+    /// handler's limits, and health doesn't report the handler as stuck.
+    pub(crate) async fn wait_until_durable(&self, log: &dyn DurableLog) -> Result<(), Failure> {
+        let killed = async {
+            self.supervised.stop_signal().stopping().await;
+            if !self.supervised.is_replaced() {
+                tokio::time::sleep(self.kind.supervision.stop_limit()).await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            durable = log.make_durable(Changes::default()) => Ok(durable?),
+            () = killed => Err(self.interrupted(HandlerKind::Timer, Interrupted::Killed)),
+        }
     }
 
     /// Records a failed activation, so that health can report a kind whose activations keep failing.

@@ -34,6 +34,8 @@ const ANNOTATION: &str = "tumen/record";
 const COPY_ANNOTATION: &str = "tumen/copy";
 const PART_ANNOTATION: &str = "tumen/part";
 const HOLDER: &str = "tumen";
+/// The path of a Lease, up to its namespace.
+const LEASES_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/";
 
 /// The longest copy in bytes. All annotations of an object have 256 KiB together, and the record must always fit.
 const COPY_LEN_MAX: usize = 240 << 10;
@@ -93,7 +95,7 @@ impl Location for LeaseUrl {
         };
 
         let name = self.name.clone();
-        let url = format!("https://{server}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/");
+        let url = format!("https://{server}{LEASES_PATH}{namespace}/leases/");
         let client = Client::new(name, url, self.credentials.clone(), window);
         client.new_agent(0)?;
         Ok(Arc::new(Lease::new(client)))
@@ -200,7 +202,7 @@ impl Lease {
             );
         }
         if body["kind"] != "Lease" {
-            return Err(self.client.describe_rejection(name, status, &body));
+            return Err(self.explain(status, &body, &["get"]).await);
         }
 
         match body["spec"]["holderIdentity"].as_str() {
@@ -223,7 +225,30 @@ impl Lease {
             }
             StatusCode::CONFLICT => Ok(false),
             StatusCode::UNPROCESSABLE_ENTITY if lacks_version => Ok(false),
-            _ => Err(self.client.describe_rejection(&self.name, status, &body)),
+            _ => Err(self.explain(status, &body, &["create", "update"]).await),
+        }
+    }
+
+    /// Describes a rejection of a request that needs these verbs. A missing permission, a quota and an admission policy all give
+    /// the same status, so after a 403 this asks the server whether the permissions exist.
+    async fn explain(&self, status: StatusCode, body: &Json, verbs: &'static [&'static str]) -> String {
+        let rejection = describe_rejection(&self.name, status, body);
+        if status != StatusCode::FORBIDDEN {
+            return rejection;
+        }
+
+        let client = Arc::clone(&self.client);
+        let name = self.name.clone();
+        let review = task::spawn_blocking_io(move || client.is_allowed(&name, verbs));
+        match review.await.ok().flatten() {
+            Some(true) => format!(
+                "{rejection}; the pod has the permissions, so check ResourceQuotas and admission policies"
+            ),
+            Some(false) => {
+                let names = self.client.names_like(&self.name);
+                format!("{rejection}; the pod's service account needs get, create and update for {names}")
+            }
+            None => rejection,
         }
     }
 
@@ -331,10 +356,8 @@ impl Client {
         } else if let Some(header) = response.headers().get(RETRY_AFTER)
             && let Some(wait) = parse_retry_after(header.to_str().unwrap_or_default(), SystemTime::now())
         {
-            let reason = format!(
-                "{}; the node waits for its Retry-After",
-                self.describe_rejection(name, status, &body)
-            );
+            let reason =
+                format!("{}; the node waits for its Retry-After", describe_rejection(name, status, &body));
             // A renewal is due after a fifth of the window, so this leaves two more attempts before the permit ends.
             let until = Instant::now() + wait.min(self.window * 3 / 10);
             *self.pause.lock() = Some(Pause { until, reason });
@@ -355,24 +378,47 @@ impl Client {
         Ok(Agent::with_parts(config.build(), DefaultConnector::default(), resolver))
     }
 
-    fn describe_rejection(&self, name: &str, status: StatusCode, body: &Json) -> String {
-        let message = body["message"].as_str().unwrap_or("its body is not the expected Lease");
-        let advice = match status {
-            StatusCode::UNAUTHORIZED => "; check the token of the pod's service account",
-            StatusCode::FORBIDDEN if name != self.name => {
-                let names: Vec<_> = (1..=PART_SLOTS).map(|number| self.part_name(number)).collect();
-                &format!(
-                    "; the pod's service account needs get, create and update for the Leases {}, and a ResourceQuota must allow them",
-                    names.join(", ")
-                )
+    /// Returns whether the pod may use all these verbs on a Lease, or `None` if the server doesn't say.
+    fn is_allowed(&self, name: &str, verbs: &[&str]) -> Option<bool> {
+        let (server, path) = self.url.split_once(LEASES_PATH)?;
+        let (namespace, _) = path.split_once('/')?;
+        let url = format!("{server}/apis/authorization.k8s.io/v1/selfsubjectaccessreviews");
+        let token = read_line(&self.credentials.join("token")).ok()?;
+        let agent = self.new_agent(self.turns.load(Ordering::Relaxed)).ok()?;
+
+        for verb in verbs {
+            let attributes = json!({
+                "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "name": name, "verb": verb,
+            });
+            let request = agent.post(&url).header("authorization", format!("Bearer {token}"));
+            let mut response =
+                request.send_json(json!({ "spec": { "resourceAttributes": attributes } })).ok()?;
+            let review: Json = response.body_mut().read_json().ok()?;
+            if !review["status"]["allowed"].as_bool()? {
+                return Some(false);
             }
-            StatusCode::FORBIDDEN => {
-                "; the pod's service account needs get, create and update for it, and a ResourceQuota must allow it"
-            }
-            _ => "",
-        };
-        format!("the API server answered {status} for the Lease {name}: {message}{advice}")
+        }
+        Some(true)
     }
+
+    /// Lists the Leases that get their permissions together with this one.
+    fn names_like(&self, name: &str) -> String {
+        if name == self.name {
+            return "it".to_owned();
+        }
+        let names: Vec<_> = (1..=PART_SLOTS).map(|number| self.part_name(number)).collect();
+        format!("the Leases {}", names.join(", "))
+    }
+}
+
+fn describe_rejection(name: &str, status: StatusCode, body: &Json) -> String {
+    let message = body["message"].as_str().unwrap_or("its body is not the expected Lease");
+    let advice = if status == StatusCode::UNAUTHORIZED {
+        "; check the token of the pod's service account"
+    } else {
+        ""
+    };
+    format!("the API server answered {status} for the Lease {name}: {message}{advice}")
 }
 
 /// The header has seconds or a date.

@@ -27,10 +27,11 @@ use serde::{Deserialize, Serialize};
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::health::{Reason, Told};
+use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::coordinator::UnreadableReplicas;
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
+use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::replication::PartitionState;
 use tumen_core::sorting::SharedSort;
 
@@ -221,6 +222,7 @@ impl PartitionReports {
     /// Reports this node's lost partitions, collects the reports of other nodes, and publishes changes as events.
     pub(crate) async fn follow_lost(self: Arc<Self>) {
         let mut own = Vec::new();
+        let mut logged = Vec::new();
         let mut published = BTreeMap::new();
         let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
 
@@ -231,11 +233,14 @@ impl PartitionReports {
                 continue;
             };
 
-            let mut current = self.replication.replicas().lost_partitions(&snapshot);
+            let mut current = self.replication.replicas().lost_partitions(&snapshot, |_| false);
             current.truncate(REPORTED_MAX);
             if current != own {
-                self.report_lost(&snapshot, &own, &current);
+                self.lost.publish(LossReport { lost: current.clone() });
                 own = current;
+            }
+            if !own.is_empty() || !logged.is_empty() {
+                logged = self.log_lost(&snapshot, &logged);
             }
 
             let mut lost = LostPartitions::new();
@@ -256,13 +261,16 @@ impl PartitionReports {
         }
     }
 
-    /// Logs and reports a change of the lost partitions that this node is primary of.
-    fn report_lost(
-        &self,
-        snapshot: &Snapshot,
-        before: &[(PartitionId, Epoch)],
-        now: &[(PartitionId, Epoch)],
-    ) {
+    /// Logs a change of the partitions that this node is primary of, and that are lost even once the expected nodes are back.
+    /// Returns those partitions. Health reports the others, together with the nodes for which they wait.
+    fn log_lost(&self, snapshot: &Snapshot, before: &[(PartitionId, Epoch)]) -> Vec<(PartitionId, Epoch)> {
+        let is_expected = |node: &NodeName| {
+            let is_away = snapshot.member(node.as_str()).is_some_and(|it| it.status == Status::Away);
+            is_away || self.view.peers.has_session_with(node)
+        };
+        let mut now = self.replication.replicas().lost_partitions(snapshot, is_expected);
+        now.truncate(REPORTED_MAX);
+
         for (partition, epoch) in now.iter().filter(|one| !before.contains(one)) {
             let replicas =
                 self.replication.replicas().report(snapshot, *partition).map(|report| report.copies);
@@ -275,7 +283,7 @@ impl PartitionReports {
         for (partition, epoch) in before.iter().filter(|one| !now.contains(one)) {
             tracing::info!(%partition, %epoch, "partition is no longer lost");
         }
-        self.lost.publish(LossReport { lost: now.to_vec() });
+        now
     }
 
     /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator. Also follows

@@ -26,11 +26,18 @@ const EXPORT_WITHIN: Duration = Duration::from_secs(30);
 
 impl ReplicaTable {
     /// Lost partitions among those that this node should serve by this snapshot, each with its epoch, sorted.
-    pub(crate) fn lost_partitions(&self, snapshot: &Snapshot) -> Vec<(PartitionId, Epoch)> {
+    /// The nodes for which `is_expected` returns true count as alive.
+    pub(crate) fn lost_partitions(
+        &self,
+        snapshot: &Snapshot,
+        is_expected: impl Fn(&NodeName) -> bool,
+    ) -> Vec<(PartitionId, Epoch)> {
+        let is_alive = alive_nodes(snapshot);
         let is_sealing =
             |replica: &&Arc<LocalReplica>| replica.primary_status().borrow().phase == Some(Phase::Sealing);
         let lost_epoch = |replica: &Arc<LocalReplica>| {
-            let report = replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?;
+            let report =
+                replica.read_primary(|logic| logic.report(|node| is_alive(node) || is_expected(node)))?;
             (report.state == PartitionState::Lost).then_some((replica.partition, report.record.epoch))
         };
         self.all().iter().filter(is_sealing).filter_map(lost_epoch).collect()

@@ -33,8 +33,16 @@ impl Mock {
             };
             std::future::ready((StatusCode::from_u16(status).unwrap(), [("retry-after", retry_after)], body))
         });
+        Self::serve(routes, requests, window).await
+    }
+
+    async fn serve(
+        routes: axum::Router,
+        requests: Arc<Mutex<Vec<(Method, Instant)>>>,
+        window: Duration,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let url = format!("http://{}{LEASES_PATH}live/leases/", listener.local_addr().unwrap());
         task::spawn(async move { axum::serve(listener, routes).await });
 
         let credentials = tempfile::tempdir().unwrap();
@@ -156,5 +164,26 @@ async fn the_address_after_a_frozen_one_has_the_next_turn() {
         );
         let answered = task::spawn_blocking_io(move || agent.get("http://api/").call().is_ok());
         assert_eq!(answered.await.unwrap(), responses, "{turn}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_missing_permission_gets_the_advice_to_add_one() {
+    for (is_allowed, advice) in [(false, "needs get, create and update"), (true, "check ResourceQuotas")] {
+        let review = move || std::future::ready(json!({ "status": { "allowed": is_allowed } }).to_string());
+        let routes = axum::Router::new()
+            .route("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", axum::routing::post(review))
+            .fallback(async || (StatusCode::FORBIDDEN, json!({ "message": "it is forbidden" }).to_string()));
+
+        let error = Mock::serve(routes, Arc::default(), LONG_WINDOW)
+            .await
+            .lease
+            .read()
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("it is forbidden"), "{error}");
+        assert!(error.contains(advice), "{error}");
+        assert_eq!(error.contains("service account"), !is_allowed, "{error}");
     }
 }

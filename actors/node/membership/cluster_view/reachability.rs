@@ -35,7 +35,8 @@ impl ConnectedPeers {
         !self.0.lock().is_empty()
     }
 
-    pub(super) fn has_session_with(&self, peer: &NodeName) -> bool {
+    /// Returns true if a session with any boot of this node is up.
+    pub(crate) fn has_session_with(&self, peer: &NodeName) -> bool {
         self.0.lock().iter().any(|it| it.node == *peer)
     }
 }
