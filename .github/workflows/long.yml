@@ -23,7 +23,7 @@ jobs:
           - lean portable restic
           - web nats
           - arbiters
-          - upgrades
+          - busy upgrades
           - soak
           - logic
           - nodes

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 use tumen::prelude::*;
+use tumen::supervision::ActorId;
 use tumen::tasks::{Job, JobForm, JobState, RunOutcome, ScheduledRun, TaskContext};
 use tumen::testing::{Operation, TestCluster};
 use tumen::{Builder, Schedule};
@@ -471,4 +472,44 @@ async fn the_error_of_a_job_has_its_causes() {
     assert!(health(&cluster).contains(&expected), "{}", health(&cluster));
     assert!(!health(&cluster).contains("the worker failed"), "{}", health(&cluster));
     assert_eq!(job(&cluster).state, JobState::Failing);
+}
+
+#[tokio::test]
+async fn a_job_on_a_lone_node_waits_for_no_predecessor() {
+    let world = World::default();
+    let cluster = TestCluster::new(1).seed(1).disks().start(setup(&world, SINGLETON)).await;
+    sleep(SECOND).await;
+    assert_eq!(world.running(), 1);
+
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    sleep(SECOND).await;
+    assert_eq!(world.running(), 1);
+    assert_eq!(world.with(|state| state.found.len()), 2);
+}
+
+#[tokio::test]
+async fn blocking_work_beyond_the_time_limit_is_reported_and_rejects_a_restart() {
+    async fn block(cx: TaskContext<ScheduledRun>) -> Result<()> {
+        let work = cx.track_blocking_work();
+        tokio::spawn(async move {
+            sleep(30 * SECOND).await;
+            drop(work);
+        });
+        std::future::pending().await
+    }
+    let (cluster, _) =
+        start(3, |node| node.scheduled_task("job", HOUR, block).task_run_within("job", SECOND)).await;
+    let node = cluster.any_node();
+    node.admin().run_job("job").await.unwrap();
+
+    sleep(15 * SECOND).await;
+    assert_eq!(job(&cluster).state, JobState::Failing);
+    assert!(health(&cluster).contains("its work in `cx.spawn_blocking` continues"), "{}", health(&cluster));
+    let restart = node.admin().restart_actor(ActorId::child("job")).await;
+    assert_fails(restart, "nothing was changed; restart that node");
+
+    sleep(20 * SECOND).await;
+    let detail = job(&cluster).history[0].detail.clone().unwrap();
+    assert!(detail.contains("time limit"), "{detail}");
 }

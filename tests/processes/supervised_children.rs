@@ -104,14 +104,36 @@ pub(crate) fn start_application(run_node: fn(&str)) -> Cluster {
 pub(crate) fn start_application_with(run_node: fn(&str), options: Options) -> Cluster {
     own_process::play_role(ROLE, run_node);
     let mut cluster = Cluster::prepare(3, options);
+    let program = write_program(cluster.dir());
+    use_program(&mut cluster, &program);
+    cluster.start_all();
+    cluster.wait_until_settled();
+    cluster
+}
+
+/// In a process that is a node, runs `run_node` and exits. Otherwise writes a program that starts such a process.
+pub(crate) fn application_program(run_node: fn(&str)) -> (tempfile::TempDir, PathBuf) {
+    own_process::play_role(ROLE, run_node);
+    let dir = tempfile::tempdir().unwrap();
+    let program = write_program(dir.path());
+    (dir, program)
+}
+
+fn write_program(dir: &Path) -> PathBuf {
     let command = own_process::command();
     let words = [command.get_program()].into_iter().chain(command.get_args());
     let words: Vec<&str> = words.map(|word| word.to_str().unwrap()).collect();
-    let program = script(cluster.dir().join("jobs"), &words);
-    for number in 0..3 {
-        let seeds = [1, 2].map(|next| cluster.node((number + next) % 3).advertise.clone()).join(",");
+    script(dir.join("jobs"), &words)
+}
+
+/// Lets all nodes run this program, with each other as seeds.
+pub(crate) fn use_program(cluster: &mut Cluster, program: &Path) {
+    let count = cluster.len();
+    for number in 0..count {
+        let others = (1..count).map(|next| cluster.node((number + next) % count).advertise.clone());
+        let seeds = others.collect::<Vec<_>>().join(",");
         let node = cluster.node_mut(number);
-        node.program = Some(program.clone());
+        node.program = Some(program.to_owned());
         let envs = [
             (ROLE, "1"),
             ("NODE_ID", &node.name),
@@ -122,9 +144,6 @@ pub(crate) fn start_application_with(run_node: fn(&str), options: Options) -> Cl
         ];
         node.envs = envs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     }
-    cluster.start_all();
-    cluster.wait_until_settled();
-    cluster
 }
 
 /// Waits until a child runs on a node that is awake, and returns that node.

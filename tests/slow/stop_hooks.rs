@@ -1,10 +1,12 @@
 //! An orderly stop runs the hooks of entities and children, also if no node takes them over.
 
 use std::cell::RefCell;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
+use tumen::cluster::SplitPolicy;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
@@ -146,4 +148,78 @@ async fn hooks_that_hang_or_panic_delay_neither_the_others_nor_the_stop_beyond_i
     cluster.stop(0).await;
     assert_eq!(hooks(), ["a", "slow"]);
     assert!(begun.elapsed() < 10 * SECOND, "{:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn the_instance_that_loses_a_merge_runs_its_stop_hook() {
+    static STOPS: AtomicU32 = AtomicU32::new(0);
+    struct Twin;
+
+    impl Child for Twin {
+        const KIND: &'static str = "twin";
+        type Args = ();
+
+        async fn start((): (), _: &mut ChildContext<Self>) -> Result<Self> {
+            Ok(Self)
+        }
+
+        async fn on_stop(&mut self, _: &mut ChildContext<Self>) {
+            STOPS.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    let available = |node: tumen::Builder| {
+        node.mode(Mode::Async).consistency(SplitPolicy::Available).child::<Twin>(|child| child)
+    };
+    let cluster = TestCluster::new(3).seed(1).start(available).await;
+    cluster.split(&[2]);
+    sleep(15 * SECOND).await;
+    for number in [0, 2] {
+        cluster.node(number).spawn_child::<Twin>("twin", ()).await.unwrap();
+    }
+
+    cluster.heal();
+    cluster.settle().await;
+    sleep(10 * SECOND).await;
+    assert_eq!(STOPS.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn a_reminder_that_waits_for_replication_is_not_stuck() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Clock {
+        rings: u32,
+    }
+
+    #[tumen::entity("clock")]
+    impl Clock {
+        fn set(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+            cx.remind("ring", SECOND)
+        }
+
+        fn on_reminder(&mut self) {
+            self.rings += 1;
+        }
+
+        fn rings(&self) -> u32 {
+            self.rings
+        }
+    }
+
+    let setup = |node: tumen::Builder| node.mode(Mode::Async).register::<Clock>();
+    let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
+    let node = cluster.node(cluster.primary_of("a"));
+    (0..3).for_each(|number| cluster.stall_disk(number));
+    node.entity::<Clock>("a").set().await.unwrap();
+
+    for _ in 0..20 {
+        sleep(SECOND).await;
+        let reasons = &node.health().reasons;
+        assert!(reasons.iter().all(|reason| reason.code() != "actor_stuck"), "{reasons:?}");
+    }
+
+    (0..3).for_each(|number| cluster.resume_disk(number));
+    cluster.settle().await;
+    sleep(5 * SECOND).await;
+    assert_eq!(node.entity::<Clock>("a").rings().await.unwrap(), 1);
 }
