@@ -7,6 +7,7 @@ cancel out in the sum.
 import json
 import os
 import random
+import secrets
 import socket
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from pathlib import Path
 
 SUBJECTS = 12
 NODES = (1, 2, 3)
+TOKEN = secrets.token_hex(32)
 ORDERS = 100_000
 BATCH_LEN = 50
 PATIENCE_S = 60
@@ -93,6 +95,7 @@ class Cluster:
             "TUMEN_LISTEN": f"127.0.0.1:710{node}",
             "HTTP_ADDR": f"127.0.0.1:810{node}",
             "TUMEN_DATA_DIR": str(self.folder / f"data-{node}"),
+            "TUMEN_HTTP_TOKEN": TOKEN,
             "XDG_STATE_HOME": str(self.folder / "state"),
         }
         if node != 1:
@@ -113,6 +116,7 @@ class Cluster:
     def ask(self, method, path, body=None, node=None):
         url = f"http://127.0.0.1:810{node or min(self.processes)}{path}"
         request = urllib.request.Request(url, body and json.dumps(body).encode(), method=method)
+        request.add_header("Authorization", f"Bearer {TOKEN}")
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=20) as response:
             return json.load(response)
 
