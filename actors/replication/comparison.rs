@@ -228,10 +228,23 @@ impl Comparisons {
             Found::Behind(_) | Found::Passed(_) | Found::Missing => None,
         };
         let reports = nodes.into_iter().zip(others);
-        let reports = reports.map(|(node, found)| CopyReport::of(node, at, hash, found)).collect();
+        let report = |(node, found): (NodeName, Option<Found>)| {
+            let differs = matches!(found, Some(Found::Hash(other)) if Some(other) != hash);
+            let is_incomparable = differs && self.lacks_kind(&node, partition);
+            CopyReport::of(node, at, hash, if is_incomparable { Some(Found::Missing) } else { found })
+        };
+        let reports = reports.map(report).collect();
         let primary = self.local.me.clone();
         let report = PartitionReport { partition, primary, position: at, hash, copies: reports };
         Some(Compared { report, passed })
+    }
+
+    /// Returns whether a node is missing a kind of this node. It then keeps that kind's changes as bytes, and so has another hash.
+    fn lacks_kind(&self, node: &NodeName, partition: PartitionId) -> bool {
+        let Some(snapshot) = self.local.newest_snapshot() else { return false };
+        let Some(member) = snapshot.member(node.as_str()) else { return false };
+        let mut kinds = self.replicas.kinds().of(partition.group).iter();
+        partition.group == GroupId::Users && kinds.any(|kind| !member.info.hosts_worker(kind.name.as_str()))
     }
 
     /// Briefly freezes a replica's state, and returns its position.

@@ -62,12 +62,20 @@ impl<T> TaskContext<T> {
     /// completes when an operator pauses the job. If the function is still running after its
     /// [stop time](crate::Builder::task_stop_within), tumen drops its future. The returned future doesn't borrow the context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<T> {
-        self.stop_signal.stopping()
+        let stopping = self.stop_signal.stopping();
+        let revoked = self.job.revocation().stopping();
+        async move {
+            tokio::select! {
+                biased;
+                () = stopping => {}
+                () = revoked => {}
+            }
+        }
     }
 
     /// Returns whether [`Self::stopping`] has completed.
     pub fn is_stopping(&self) -> bool {
-        self.stop_signal.is_stopping()
+        self.stop_signal.is_stopping() || self.job.revocation().is_stopping()
     }
 
     /// Reports that the function works, for example because it has connected to its queue. A rollout, a changed declaration and a

@@ -192,6 +192,19 @@ async fn nodes_without_kinds_keep_the_data_of_the_only_node_that_has_them() {
     assert!(rows(&cluster).iter().all(|row| row.len() == 3), "{:?}", rows(&cluster));
     assert_eq!(led_by(&cluster, 0), rows(&cluster).len());
 
+    assert!(
+        !cluster
+            .node(0)
+            .admin()
+            .full_sync_everywhere()
+            .await
+            .unwrap()
+            .report
+            .partitions
+            .iter()
+            .any(|it| it.differs())
+    );
+
     cluster.lose_disk(0).await;
     cluster.deploy(|node| register(node.replication(3), kinds));
     cluster.restart(0).await;

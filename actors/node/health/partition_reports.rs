@@ -140,7 +140,10 @@ impl PartitionReports {
         let snapshot = self.view.snapshots.newest();
         let reports = match &snapshot {
             Some(snapshot) => {
-                let mut own = self.replication.replicas().health_reports(snapshot);
+                let mut own = self
+                    .replication
+                    .replicas()
+                    .health_reports(snapshot, |node| self.is_rejoining(snapshot, node));
                 self.directories.amend_reports(&mut own);
                 self.publish_health_report(snapshot, &own);
                 self.collect_health_reports(snapshot, own)
@@ -233,7 +236,10 @@ impl PartitionReports {
                 continue;
             };
 
-            let mut current = self.replication.replicas().lost_partitions(&snapshot, |_| false);
+            let mut current = self
+                .replication
+                .replicas()
+                .lost_partitions(&snapshot, |node| self.is_rejoining(&snapshot, node));
             current.truncate(REPORTED_MAX);
             if current != own {
                 self.lost.publish(LossReport { lost: current.clone() });
@@ -261,12 +267,19 @@ impl PartitionReports {
         }
     }
 
+    /// Returns whether a member has restarted, and its new boot is connected but not yet in the snapshot.
+    fn is_rejoining(&self, snapshot: &Snapshot, node: &NodeName) -> bool {
+        let peers = &self.view.peers;
+        peers.has_session_with(node)
+            && snapshot.member(node.as_str()).is_some_and(|it| !peers.is_connected(it.id()))
+    }
+
     /// Logs a change of the partitions that this node is primary of, and that are lost even once the expected nodes are back.
     /// Returns those partitions. Health reports the others, together with the nodes for which they wait.
     fn log_lost(&self, snapshot: &Snapshot, before: &[(PartitionId, Epoch)]) -> Vec<(PartitionId, Epoch)> {
         let is_expected = |node: &NodeName| {
             let is_away = snapshot.member(node.as_str()).is_some_and(|it| it.status == Status::Away);
-            is_away || self.view.peers.has_session_with(node)
+            is_away || self.is_rejoining(snapshot, node)
         };
         let mut now = self.replication.replicas().lost_partitions(snapshot, is_expected);
         now.truncate(REPORTED_MAX);

@@ -293,7 +293,11 @@ impl PartitionWorker {
             && since.elapsed() >= BRIEF
             && state.failures.reported.is_none()
         {
-            self.report(state, Trouble::Stuck, "its start has not returned yet, and calls fail");
+            self.report(
+                state,
+                Trouble::Stuck,
+                "it is still loading its state or running its start hooks, and calls fail",
+            );
         }
     }
 

@@ -71,11 +71,23 @@ impl ReplicaTable {
         Some((Troubled { partitions: 1 + problems.count() as u64, first }, cause))
     }
 
-    /// Health reports of this node's primaries about their partitions, by this snapshot.
-    pub(crate) fn health_reports(&self, snapshot: &Snapshot) -> BTreeMap<PartitionId, Told> {
+    /// Health reports of this node's primaries about their partitions, by this snapshot. For `is_expected`, see
+    /// [`Self::lost_partitions`].
+    pub(crate) fn health_reports(
+        &self,
+        snapshot: &Snapshot,
+        is_expected: impl Fn(&NodeName) -> bool,
+    ) -> BTreeMap<PartitionId, Told> {
+        let is_alive = alive_nodes(snapshot);
         let unreadable = self.unreadable();
         let report = |replica: &Arc<LocalReplica>| {
-            let told = Told::of(&replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?);
+            let mut report = replica.read_primary(|logic| logic.report(&is_alive))?;
+            if report.state == PartitionState::Lost {
+                report.state = replica
+                    .read_primary(|logic| logic.report(|node| is_alive(node) || is_expected(node)))?
+                    .state;
+            }
+            let told = Told::of(&report);
             let is_unserved =
                 told.state != PartitionState::Lost && unreadable.contains_key(&replica.partition);
             Some((replica.partition, if is_unserved { told.unserved() } else { told }))

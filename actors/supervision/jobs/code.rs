@@ -78,15 +78,17 @@ impl Key {
         // In this order, the future's destructor counts as executing too, also after a panic.
         let _executing = Executing(self.code.clone());
         let mut future = taken;
-        if future.poll_unpin(cx).is_ready() {
-            return Poll::Ready(());
-        }
+        let polled = future.poll_unpin(cx);
 
         let mut state = self.code.0.lock();
-        if !state.is_revoked {
+        if state.is_revoked {
+            // The future may have returned only because it has seen the revocation, so that is no result.
+            return Poll::Pending;
+        }
+        if polled.is_pending() {
             state.futures[self.index] = Some(future);
         }
-        Poll::Pending
+        polled
     }
 }
 
@@ -150,6 +152,14 @@ mod tests {
 
         assert_eq!(poll(&before), Poll::Pending);
         assert_eq!(poll(&after), Poll::Pending);
+    }
+
+    #[test]
+    fn a_future_that_returns_after_its_revocation_has_no_result() {
+        let code = Code::default();
+        let inner = code.clone();
+        let key = code.add(Box::pin(async move { drop(inner.revoke()) }));
+        assert_eq!(poll(&key), Poll::Pending);
     }
 
     #[test]

@@ -43,9 +43,10 @@ pub(crate) fn log(runtime: &Runtime, before: &Dropped, aborted_connections: usiz
     let node = runtime.id();
     let exit = runtime.exit();
     if !exit.stalled.is_empty() || !exit.lost.is_empty() {
+        let effect = if exit.lost.is_empty() { "accept no writes" } else { "are unavailable" };
         tracing::warn!(
             %node, stalled = list(&exit.stalled), lost = list(&exit.lost), dropped_casts, aborted, cut_connections = aborted_connections, lost_handovers,
-            "node stopped, partitions stall or are lost without it; start it again with its data"
+            "node stopped, partitions {effect} without it; start it again with its data"
         );
     } else if dropped_casts == 0 && aborted == 0 && aborted_connections == 0 && lost_handovers == 0 {
         tracing::info!(%node, "node stopped");

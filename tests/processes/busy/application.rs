@@ -142,8 +142,13 @@ async fn run_job(cx: TaskContext) -> anyhow::Result<()> {
     }
     let node = cx.node_handle().name();
     fs::write(HOST, node.as_str())?;
-    // This never begins while the pool is full, so it is no reason for an exit.
-    drop(cx.spawn_blocking(|| ()));
+    // This work is no reason for an exit. It returns in time, or never begins because the pool is full.
+    let own = cx.clone();
+    drop(cx.spawn_blocking(move || {
+        while !own.is_stopping() {
+            thread::sleep(CHECK_EVERY);
+        }
+    }));
 
     let work = async {
         loop {

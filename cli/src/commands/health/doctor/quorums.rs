@@ -8,8 +8,14 @@ use crate::commands::health::cluster_health;
 pub(super) fn findings(client: &Client) -> Result<Vec<Finding>, CliError> {
     let mut found = Vec::new();
     if let Some(reason) = cluster_health::reasons(client, "partitions_stalled")?.pop() {
-        let advice = "Start the missing nodes, or add others. To write to fewer replicas until then, run \
-                      `tumen partition accept-loss --all`. For a stalled partition, that command loses no writes.";
+        let is_restart = !cluster_health::reasons(client, "node_away")?.is_empty()
+            && cluster_health::reasons(client, "node_lost")?.is_empty();
+        let advice = if is_restart {
+            "Start the nodes that have stopped."
+        } else {
+            "Start the missing nodes, or add others. To write to fewer replicas until then, run \
+             `tumen partition accept-loss --all`. For a stalled partition, that command loses no writes."
+        };
         found.push(Finding::new("stalled", format!("{}.", reason.message), advice));
     }
     if let Some(reason) = cluster_health::reasons(client, "single_replica")?.pop() {
