@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use sha2::{Digest, Sha256};
 use tracing::instrument::Instrumented;
 use tracing::{Instrument, Span};
 use tumen_core::call_chain::{ActorLabel, CallChain};
@@ -96,6 +97,14 @@ pub fn for_client<F: Future>(identity: Arc<str>, work: F) -> impl Future<Output 
 /// Like [`for_client`], but also scopes the idempotency keys of these calls to the client.
 pub async fn for_client_with_keys<F: Future>(identity: Arc<str>, work: F) -> F::Output {
     NAMED_BY_CODE.scope((), for_client(identity, work)).await
+}
+
+/// Returns a key that no other client's key equals. Without an [`identity`], that is the key itself.
+pub(crate) fn scoped_to_client(key: [u8; 16]) -> [u8; 16] {
+    let Some(identity) = identity() else { return key };
+    // Use a cryptographic hash, because users may choose both their name and the key.
+    let hash = Sha256::new().chain_update(key).chain_update(identity.as_bytes()).finalize();
+    std::array::from_fn(|at| hash[at])
 }
 
 /// Returns whether the caller runs in [`for_client_with_keys`].

@@ -140,7 +140,7 @@ impl DirectoryQuery {
 pub enum KeyOrder {
     /// Deletes the next batch of idempotency keys. Only the restore with this id may do that (B5).
     Clear(ConfigVersion),
-    /// Deletes the idempotency keys of these [owners](crate::partitions::session::keys::owner_of).
+    /// [Rolls back](crate::partitions::session::key_rows::roll_back) the idempotency keys of these [owners](crate::partitions::session::keys::owner_of).
     Forget(Vec<u64>),
     /// Adds these.
     Write(Vec<CopiedKey>),
@@ -150,5 +150,13 @@ pub enum KeyOrder {
         keys: Vec<u128>,
         /// True if only the keys of calls that have changed nothing may go.
         only_unchanged: bool,
+    },
+    /// Finds those of these lasting keys whose calls have had an effect. The reply lists them, each with its encoded
+    /// [`FailedAttempts`](crate::table::attempts::FailedAttempts). It needs the cluster version 0.3.0.
+    Keep {
+        /// Their digests.
+        keys: Vec<u128>,
+        /// True if the keys that are found stay until they are released.
+        until_released: bool,
     },
 }

@@ -8,6 +8,7 @@
 //!
 //! A replica applies a change without reading another row, and without the application's code.
 
+pub mod attempts;
 pub mod collections;
 pub mod entities;
 mod history;

@@ -151,7 +151,7 @@ impl EntityHost {
             if self.may_begin_timers() && !self.lanes.crowded_kinds().contains(&kind) {
                 match self.activate(record.id(), kind) {
                     Ok(slot) => self.advance(slot, true),
-                    Err(err) => self.postpone_reminder(&record, &err),
+                    Err(err) => self.postpone_reminder(&record, &err, None),
                 }
             }
         }

@@ -13,9 +13,11 @@
 //! 7. After a failure, `retries` decides whether to retry the message, return it to the sender, or make it a dead
 //!    letter.
 //! 8. `dead_letters` lists dead letters for an operator, whose commands `host/orders` carries out.
+//!    `diverged` reports those whose retry has made other calls.
 
 pub(crate) mod dead_letters;
 pub(crate) mod delayed;
+pub(crate) mod diverged;
 pub(crate) mod inbox;
 pub(crate) mod outbox;
 pub(crate) mod quorum_waits;

@@ -31,11 +31,12 @@ use tokio::time::Instant;
 use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::calls::state_machine::DurableLog;
 use tumen_actors::cluster::LeaseGuard;
-use tumen_actors::maintenance_timer;
 use tumen_actors::partitions::Router;
+use tumen_actors::partitions::router::DerivedKeys;
 use tumen_actors::partitions::worker_table::WorkerSlot;
 use tumen_actors::replication::{LockedLog, WorkerLog};
 use tumen_actors::supervision::SupervisedInstance;
+use tumen_actors::{maintenance_timer, task};
 use tumen_core::entities::Calendar;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::partitions::request::CallError;
@@ -119,6 +120,20 @@ impl Partition {
         match begun {
             Ok(()) => delivery.reply(Err(err)),
             Err(outcome) => delivery.send_outcome(outcome),
+        }
+    }
+
+    /// Releases keys that are no longer needed, once no failover can undo the entries that were logged so far.
+    pub(super) fn release_keys(&self, keys: Vec<DerivedKeys>) {
+        if !keys.is_empty()
+            && let Ok(Some((_, reached))) = self.log.wait_for_quorum(None)
+        {
+            let router = self.router.clone();
+            task::spawn(async move {
+                if reached.await.is_ok() {
+                    router.release_keys(keys).await;
+                }
+            });
         }
     }
 

@@ -74,6 +74,7 @@ use tokio_util::sync::CancellationToken;
 pub use crate::node::security::token_role::Role;
 pub use crate::reports::events::Event;
 pub use security::access::{Access, identity, with_identity};
+pub use server::idempotent::idempotent;
 pub(crate) use server::options::HttpOptions;
 #[cfg(feature = "ws")]
 pub use server::web_socket::{Socket, SocketUpgrade};

@@ -5,6 +5,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod delivery;
+mod doubts;
 pub(crate) mod errors;
 pub(crate) mod message;
 

@@ -49,13 +49,15 @@
 //!
 //! - tumen recognises a call by its receiver, its method, and the number of such calls before it. So two equal calls in
 //!   one handler are still two calls.
-//! - **Compute the parameters only from the request and the state.** If the second run sends other bytes, such as a
-//!   timestamp or a `HashMap` in another order, that call fails with an unknown `changed`, and doesn't run.
+//! - **Compute the parameters only from the request and the state.** If the second run sends other content, such as a
+//!   timestamp, that call fails with an unknown `changed`, and doesn't run. The content is compared as for a client's key.
+//! - **A retry after an error must repeat the calls that have taken effect**, unless that error was [`Error::undone`](crate::Error::undone).
+//!   Otherwise it fails with an error that lists those calls. An entity then commits nothing, whereas a replicated worker keeps
+//!   what it has committed. Calls with a key from `once_for` aren't checked.
 //! - A derived key is kept until a minute after the outer call's deadline. If the client has sent an idempotency key, it
 //!   is kept as long as that one.
-//! - The keys of a sent message or a schedule are deleted once it has succeeded. Until then they are kept for 7 days, or
-//!   until the next run of a repeating schedule. A retry after an error repeats only the calls that have failed or changed
-//!   nothing.
+//! - The keys of a sent message or a schedule are kept until it has succeeded, or its dead letter is dropped. In a retry after
+//!   an error, only the calls that have failed or changed nothing run again.
 //! - Jobs, children, plain workers, spawned tasks and `on_activate` derive no keys. In a scheduled run, make a key from
 //!   `run.id()`, which is kept until the next run is due.
 //!
@@ -97,8 +99,8 @@
 //! - A returned message and a child's failed start don't record what their code changed in other actors, so `changed()` is
 //!   `None` for them.
 //! - A variant of your typed error doesn't record that either. In a handler or a route of the builder, `changed()` follows
-//!   from the calls that tumen has seen there, and anywhere else it is `None`. So in a task from `tokio::spawn`, convert
-//!   the variant to an `Error` before you return it to the handler. An effect's result keeps its doubt only as an `Error`.
+//!   from the calls that tumen has seen there, and anywhere else it is `None`. It is also `None` if a task has received
+//!   an equal variant with that doubt while the `async` method was running. An effect's result keeps its doubt only as an `Error`.
 //! - A retry with an idempotency key gets the stored error without its cause.
 //!
 //! # Retries with an idempotency key
@@ -108,9 +110,10 @@
 //! - **A handler's own error is stored like any other reply.** In contrast, if tumen rejects the call, for example under
 //!   overload, the handler hasn't run, and a retry runs it.
 //! - **If your handler passes on an error such as `overloaded`, a retry with the same key runs the handler again.**
-//!   However, if the handler had already changed another actor, the retry gets the stored error, so that nothing is
-//!   debited twice. To let a retry complete such a transfer, give the debit its own idempotency key, or send durable
-//!   messages.
+//!   However, if the handler had already changed another actor without an idempotency key, for example by a cast, the retry
+//!   gets the stored error, so that nothing happens twice.
+//! - **The retry also runs the handler again if it passes on the timeout of its last call**, provided that all its changing
+//!   calls had derived keys.
 //! - **That second run repeats everything that tumen can't see**, as well as calls to `#[idempotent]` methods and starts
 //!   of children. So make your database writes idempotent, using an id in the message.
 //!

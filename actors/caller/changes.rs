@@ -5,7 +5,9 @@
 //! fails without changing anything.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use tumen_core::partitions::failure::Source;
 use tumen_core::partitions::request::CallError;
@@ -15,6 +17,9 @@ thread_local! {
     static TALLY: Cell<Option<Tally>> = const { Cell::new(None) };
     static FAILED_CALL: Cell<Option<Box<Source>>> = const { Cell::new(None) };
 }
+
+/// Number of the next doubt that code outside any handler receives.
+static NEXT_DOUBT: AtomicU32 = AtomicU32::new(0);
 
 /// What a handler may have done outside its actor. Each variant includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +45,8 @@ struct Tally {
     unrepeatable: u32,
     /// `Nothing`, `Unseen` or `UnseenByOthers`.
     unseen: Outside,
+    /// [`NEXT_DOUBT`] at the start of an `async` handler.
+    first_doubt: Option<u32>,
 }
 
 /// Stores one handler's tally between the handler's polls.
@@ -107,10 +114,30 @@ pub(crate) fn make_repeatable() {
     });
 }
 
+/// Reverses [`make_repeatable`], so that the call can be [withdrawn](withdraw_call).
+pub(crate) fn make_unrepeatable() {
+    withdraw_call(true);
+    add_call(false);
+}
+
 /// Records that the running handler, if any, is `async`, and so may use other systems and other tasks.
 #[inline]
 pub fn note_async() {
-    update(|tally| tally.unseen = tally.unseen.max(Outside::Unseen));
+    update(|tally| {
+        tally.unseen = tally.unseen.max(Outside::Unseen);
+        tally.first_doubt.get_or_insert_with(|| NEXT_DOUBT.load(Ordering::Relaxed));
+    });
+}
+
+/// Numbers an error that may have changed something, and that code outside any handler has received. A handler may be awaiting
+/// that code.
+pub fn number_doubt() -> u32 {
+    NEXT_DOUBT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// Returns the [numbers](number_doubt) that were given since the running handler began, if it is `async`.
+pub fn doubts_during_handler() -> Option<Range<u32>> {
+    Some(TALLY.get()?.first_doubt?..NEXT_DOUBT.load(Ordering::Relaxed))
 }
 
 /// Records that a call from the running handler, if any, has failed. `is_unseen` means that the called handler may have
@@ -198,6 +225,11 @@ impl HandlerChanges {
             FAILED_CALL.set(self.failed_call.take());
         }
         Entered { previous: TALLY.replace(Some(self.tally)), changes: self }
+    }
+
+    /// The number of the handler's possible changes outside its actor.
+    pub const fn count(&self) -> u32 {
+        self.tally.count()
     }
 
     /// What the handler may have done outside its actor so far.

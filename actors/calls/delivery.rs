@@ -21,14 +21,14 @@ use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::nested;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
 use tumen_core::ids::Epoch;
-use tumen_core::partitions::identity::KeyDigest;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::RequestOutcome;
 use tumen_core::partitions::session::RequestVerdict;
+use tumen_core::partitions::session::attempts::Attempt;
 use tumen_core::partitions::session::control::SessionControl;
-use tumen_core::partitions::session::keys::KeyNote;
+use tumen_core::partitions::session::keys::{KeyNote, KeyUse};
 use tumen_core::partitions::session::nested::OuterRequest;
 
 use super::body::{Body, PlainBody};
@@ -39,7 +39,7 @@ use super::inbox::ReplySender;
 use super::local_reply::LocalReply;
 use super::mailbox::MailboxSlot;
 use super::request_counters::PartitionCounters;
-use crate::call_chain::nested::Outer;
+use crate::call_chain::nested::Run;
 use crate::caller::CallId;
 use crate::caller::changes::Outside;
 use crate::codec;
@@ -181,8 +181,8 @@ pub struct Delivery {
     pub callers: CallChain,
     /// The note about the call's idempotency key. It is taken when the request begins.
     pub key_note: Option<Box<KeyNote>>,
-    /// The [key of the note's owner](KeyNote::own_key), once the request has begun.
-    pub(crate) own_key: Option<Box<KeyDigest>>,
+    /// Takes the place of the note once the request has begun.
+    pub key_use: Option<Box<KeyUse>>,
     /// The call's routing key, if the sender included it. Boxed, because few messages have one.
     pub(crate) key: Option<Box<Bytes>>,
     /// Set for a cast that travels in a batch.
@@ -266,7 +266,7 @@ impl Delivery {
             arrived_at: None,
             callers: CallChain::EMPTY,
             key_note: None,
-            own_key: None,
+            key_use: None,
             key: None,
             batch_position: None,
             run: None,
@@ -447,20 +447,30 @@ impl Delivery {
         self.key_note = key_note.map(Box::new);
     }
 
-    /// Returns the request from which its handler's calls derive their keys, if it has an identity.
+    /// Begins the run from which its handler's calls derive their keys, if it has an identity.
     #[inline]
-    pub fn outer(&self) -> Option<Outer> {
+    pub fn begin_run(&self) -> Option<Run> {
         let request = match self.identity? {
             RequestIdentity::Numbered(numbered) => OuterRequest::Numbered(numbered),
             RequestIdentity::Keyed(keyed) => {
-                let key = self.own_key.as_deref().unwrap_or(&keyed.key);
+                let key = self.key_use.as_ref().map_or(keyed.key, |it| it.own_key);
                 OuterRequest::Keyed(key.0.to_le_bytes(), self.callers.key_lifetime())
             }
         };
-        Some(Outer {
+        let deadline = (!self.is_cast && self.batch_position.is_none()).then_some(self.deadline);
+        Some(Run::new(
             request,
-            deadline: (!self.is_cast && self.batch_position.is_none()).then_some(self.deadline),
-        })
+            deadline,
+            self.key_use.as_ref().map(|it| it.attempts.clone()).unwrap_or_default(),
+        ))
+    }
+
+    /// Records the calls of a handler that has failed. They are stored with its idempotency key if the request may run again.
+    pub fn record_failed(&mut self, attempt: &Attempt) {
+        if let Some(key_use) = &mut self.key_use {
+            key_use.attempts = attempt.to_stored();
+            key_use.allows_retry = attempt.allows_retry();
+        }
     }
 
     /// Unpacks a run of casts, or one cast of a batch. A malformed message keeps its wrapper type, which no actor

@@ -75,6 +75,7 @@ pub use self::local_call::{LocalCall, LocalRequest};
 pub use self::local_worker::{WorkerRetry, WorkerRoute};
 pub use self::options::{CallOptions, IdempotencyKey, key_of_client};
 use self::receiving::Receiver;
+pub use self::released_keys::DerivedKeys;
 use self::released_keys::ReleasedKeys;
 use self::routes::Routes;
 pub use self::routes::Target;
@@ -303,7 +304,7 @@ impl Router {
         options: CallOptions,
         position: Option<&'a Mutex<LogPosition>>,
     ) -> Call<'a> {
-        Call { target, message, body, options, position, key_details: None, number: None }
+        Call { target, message, body, options, position, key_details: None, digest: None, number: None }
     }
 
     /// Durations of the calls that the application has made on this node.

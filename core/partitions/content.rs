@@ -19,7 +19,7 @@ pub use digest::Digest;
 use crate::encoding;
 
 /// A message without its Rust type.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Content(pub(crate) Value);
 
 impl Content {
@@ -32,7 +32,7 @@ impl Content {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Value {
     Unit,
     None,
@@ -52,7 +52,7 @@ pub(crate) enum Value {
     Map(Box<Map>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Seq {
     pub(crate) kind: SeqKind,
     pub(crate) has_len: bool,
@@ -70,7 +70,7 @@ pub(crate) enum SeqKind {
     Fields,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Map {
     pub(crate) has_len: bool,
     /// Fields of a struct that serde writes as a map, because of `flatten`.

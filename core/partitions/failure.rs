@@ -195,6 +195,7 @@ fn causes(subject: u64) -> impl Iterator<Item = Cause> {
         RejectReason::NeedsConsistentSnapshot,
         RejectReason::ConsistentSnapshotLost,
         RejectReason::NeedsIdentity,
+        RejectReason::Diverged,
     ];
     [Cause::Plain, Cause::Typed, Cause::ReplyErased]
         .into_iter()

@@ -60,6 +60,8 @@ pub enum RejectReason {
     ConsistentSnapshotLost,
     /// The message is a query in the caller's version of the program, but may change state in the primary's version.
     NeedsIdentity,
+    /// A retry of the request's handler has [diverged](super::session::attempts) from its failed attempts.
+    Diverged,
     /// The actor has no handler for this type of message.
     UnknownMessage(MessageId),
     /// The node has no worker for this type of message, so it has consulted no log.

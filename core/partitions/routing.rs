@@ -2,6 +2,7 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
+use crate::cluster::deploys::release::Release;
 use crate::cluster::placement::snapshot::{GroupPlan, Snapshot};
 use crate::ids::ClusterId;
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
@@ -48,6 +49,7 @@ pub struct RoutingTable {
     generation: Generation,
     /// Set once all members can derive the keys of nested calls.
     deriving_cluster: Option<ClusterId>,
+    stores_attempts: bool,
     nodes: Box<[NodeBoot]>,
     users: Option<GroupRoutes>,
     names: Option<GroupRoutes>,
@@ -79,6 +81,7 @@ impl Default for RoutingTable {
             version: Version::ZERO,
             generation: Generation::ZERO,
             deriving_cluster: None,
+            stores_attempts: false,
             nodes: [].into(),
             users: None,
             names: None,
@@ -109,6 +112,7 @@ impl RoutingTable {
             version: snapshot.version,
             generation: snapshot.generation,
             deriving_cluster: Some(snapshot.cluster),
+            stores_attempts: snapshot.is_at(Release::V0_3_0),
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
@@ -122,6 +126,12 @@ impl RoutingTable {
     /// The cluster's id, if its [nested calls](crate::partitions::session::nested) get keys.
     pub const fn deriving_cluster(&self) -> Option<ClusterId> {
         self.deriving_cluster
+    }
+
+    /// Whether the cluster's version allows storing [failed attempts](crate::partitions::session::attempts), and the
+    /// [history](crate::partitions::session::keys::KeyHistory) of idempotency keys.
+    pub const fn stores_attempts(&self) -> bool {
+        self.stores_attempts
     }
 
     /// The members that are neither away nor lost. Only they can have a lease.

@@ -30,6 +30,7 @@ use crate::partitions::request::{CallError, Reply};
 use results::RecordedResults;
 use stored_reply::StoredReply;
 
+pub mod attempts;
 pub mod client;
 pub mod control;
 pub mod erasure;

@@ -125,6 +125,16 @@ impl Inboxes {
         }
     }
 
+    /// Replaces the bytes of a failing message that is pausing.
+    pub(crate) fn rewrite(&mut self, id: &str, number: Number, message: Bytes) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
+        let Some(failing) = inbox.failing.values_mut().find(|it| it.sent_message.0 == number) else { return };
+        let previous_len = failing.sent_message.1.len();
+        inbox.len = inbox.len + message.len() - previous_len;
+        self.len = self.len + message.len() - previous_len;
+        failing.sent_message.1 = message;
+    }
+
     /// The first message of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
     pub(crate) fn defer(&mut self, id: &str) {
         if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {

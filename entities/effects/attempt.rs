@@ -229,6 +229,7 @@ impl Attempt {
             arrived_at: None,
             gate: None,
             noting,
+            router: None,
         };
         // Nothing is queued behind an effect, so it never counts as stuck before its time limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);

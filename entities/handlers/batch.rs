@@ -5,12 +5,12 @@ use std::task::{Context, Poll, ready};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tumen_actors::call_chain::nested::DerivedKeys;
 use tumen_actors::calls::delivery::{Delivery, PendingReply};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::Moves;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::attempts::Attempt;
 use tumen_core::partitions::transaction::Transaction;
 
 use super::activations::{Activation, Activations, Cause};
@@ -61,8 +61,10 @@ pub(crate) struct Ended {
     pub(crate) has_failed: bool,
     /// Why the handler's changes were not logged, or why a reminder failed.
     pub(crate) rejection: Option<CallError>,
-    /// The keys of its nested calls, if they are kept for long.
-    pub(crate) derived_keys: Option<Box<DerivedKeys>>,
+    /// Its calls with derived keys, and those of its failed attempts.
+    pub(crate) attempt: Option<Box<Attempt>>,
+    /// True if its sent message has returned to its sender or was dropped, so that no attempt follows.
+    pub(crate) is_rejected_for_good: bool,
     /// False if the entity's next timer has to wait for the alarm. Otherwise a timer that always sets another timer
     /// would loop forever.
     pub(crate) allows_timers: bool,

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tumen_actors::call_chain;
-use tumen_actors::call_chain::nested::{self, DerivedKeys, Outer};
+use tumen_actors::call_chain::nested::{self, Run};
 use tumen_actors::caller::changes::{HandlerChanges, Outside};
 use tumen_actors::caller::{self, Caller};
 use tumen_actors::calls::call_durations::Outcome;
@@ -26,8 +26,9 @@ use tumen_core::entities::handlers::{condition, origin};
 use tumen_core::entities::messages::MessageLocation;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
-use tumen_core::partitions::reject_reason::{invalid, runtime_rejection};
+use tumen_core::partitions::reject_reason::{RejectReason, invalid, runtime_rejection};
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::attempts::Attempt;
 use tumen_core::supervision::{ActorName, HandlerKind};
 use tumen_core::table::collections::ItemChanges;
 
@@ -60,7 +61,6 @@ pub(crate) struct HandlerRun {
     pub(crate) instance: Instance,
     pub(crate) stored: Option<EntityRecord>,
     pub(crate) trigger: Trigger,
-    pub(crate) outer: Option<Outer>,
     /// See [`PerNode::runs_twice`](crate::PerNode::runs_twice).
     pub(crate) runs_twice: bool,
 }
@@ -74,7 +74,8 @@ pub(crate) struct HandlerResult {
     pub(crate) entity: Option<Object>,
     pub(crate) outcome: HandlerOutcome,
     pub(crate) outside: Outside,
-    pub(crate) derived_keys: Option<Box<DerivedKeys>>,
+    /// Its calls with derived keys, and those of its failed attempts.
+    pub(crate) attempt: Option<Box<Attempt>>,
 }
 
 /// The changes of one handler.
@@ -87,6 +88,34 @@ pub(crate) struct Update {
     pub(crate) indexes: Option<Box<IndexChanges>>,
 }
 
+impl HandlerResult {
+    /// Returns whether the message would get the same error again.
+    fn is_final_rejection(&self) -> bool {
+        let reason = self.reply.as_ref().err().and_then(RejectReason::of);
+        self.outcome == HandlerOutcome::Rejected
+            || matches!(reason, Some(RejectReason::NoSuchEntity | RejectReason::Invalid))
+    }
+
+    /// Returns whether the handler has calls that its next attempt has to know.
+    fn has_failed_with_calls(&self) -> bool {
+        let is_retried = |attempt: &Attempt| attempt.has_diverged() || self.reply.is_err();
+        self.outcome != HandlerOutcome::Abandoned && self.attempt.as_deref().is_some_and(is_retried)
+    }
+
+    /// Finds out which calls of a failed handler have had an effect. If the handler has diverged, its error then lists them.
+    async fn settle_calls(&mut self, oversight: &Oversight) {
+        let Some(attempt) = &mut self.attempt else { return };
+        if let Some(router) = &oversight.router {
+            router.keep_keys(attempt).await;
+        }
+        if attempt.has_diverged() {
+            self.reply =
+                Err(attempt.error(&|method| oversight.supervised.actor_tracker().message_name(method)));
+            self.outcome = HandlerOutcome::Blocked;
+        }
+    }
+}
+
 impl HandlerRun {
     /// Runs the handler, after the activation if there is no object. Returns `tag` with the result.
     pub(crate) async fn run<T>(
@@ -95,19 +124,24 @@ impl HandlerRun {
         oversight: Oversight,
         callers: CallChain,
         caller: Option<Caller>,
+        mut run: Option<Run>,
     ) -> (T, HandlerResult) {
         let mut changes = HandlerChanges::default();
         let fence = self.instance.scope().fence.rank();
-        let handler = pin!(call_chain::fenced(fence, self.activate_and_handle(&oversight)));
-        let handler = call_chain::scope(
-            Arc::clone(&oversight.id),
-            callers,
-            caller::scope(caller, &mut changes, handler),
-        );
-        let span = handler.span().clone();
+        let is_reminder = matches!(self.trigger, Trigger::Reminder(_));
+        let span;
+        let ended = {
+            let handler = pin!(call_chain::fenced(fence, self.activate_and_handle(&oversight, &mut run)));
+            let handler = call_chain::scope(
+                Arc::clone(&oversight.id),
+                callers,
+                caller::scope(caller, &mut changes, handler),
+            );
+            span = handler.span().clone();
 
-        // The watchdog catches panics during polls. This catches panics in the destructors of an interrupted handler.
-        let ended = AssertUnwindSafe(handler).catch_unwind().await;
+            // The watchdog catches panics during polls. This catches panics in the destructors of an interrupted handler.
+            AssertUnwindSafe(handler).catch_unwind().await
+        };
         let mut result = ended
             .unwrap_or_else(|panic| {
                 Err(Failure::rolled_back(&format!("it panicked: {}", panic_text(&*panic))))
@@ -118,16 +152,35 @@ impl HandlerRun {
                 entity: None,
                 outcome,
                 outside: Outside::Nothing,
-                derived_keys: None,
+                attempt: None,
             });
         result.outside = changes.outside();
+
+        if let Some(mut attempt) = run.and_then(Run::into_attempt) {
+            // A reminder is retried even after a rejection.
+            let is_final = result.reply.is_ok() || (!is_reminder && result.is_final_rejection());
+            attempt.handle_ended(&result.reply, is_final, changes.count());
+            if attempt.has_diverged() {
+                result.update = None;
+                result.entity = None;
+            }
+            result.attempt = Some(attempt);
+        }
+        if result.has_failed_with_calls() {
+            // Boxed, to keep every handler's future small.
+            Box::pin(result.settle_calls(&oversight)).await;
+        }
 
         trace::end(&span, Step::Handle, Outcome::of(result.reply.as_ref().err()));
         (tag, result)
     }
 
-    async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
-        let Self { mut instance, stored, mut trigger, outer, runs_twice } = self;
+    async fn activate_and_handle(
+        self,
+        oversight: &Oversight,
+        run: &mut Option<Run>,
+    ) -> Result<HandlerResult, Failure> {
+        let Self { mut instance, stored, mut trigger, runs_twice } = self;
         instance.scope().outgoing.incarnation = stored.as_ref().and_then(collection_of);
         instance.scope().outgoing.origins = stored.as_ref().and_then(origin::collection_of);
         let is_reminder = matches!(trigger, Trigger::Reminder(_));
@@ -153,7 +206,8 @@ impl HandlerRun {
 
         if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {
-            let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone(), outer);
+            let run = run.as_ref().map(Run::duplicate);
+            let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone(), run);
             oversight.run(handler_kind, content, copy.boxed()).await?;
         }
 
@@ -170,11 +224,10 @@ impl HandlerRun {
         // activation.
         let mut unused = Some(entity);
         let ended = {
-            let mut handler = pin!(nested::scope(outer, handle(oversight, &mut unused, stored, trigger)));
-            let mut ended = oversight.run(handler_kind, content, handler.as_mut()).await;
-            if let Ok(Ok(result)) = &mut ended {
-                result.derived_keys = nested::take_keys(handler, result.reply.is_ok());
-            }
+            let mut handler =
+                pin!(nested::transaction(run.take(), handle(oversight, &mut unused, stored, trigger)));
+            let ended = oversight.run(handler_kind, content, handler.as_mut()).await;
+            *run = nested::take_run(handler);
             ended
         };
         match ended {
@@ -189,7 +242,7 @@ impl HandlerRun {
                     entity,
                     outcome,
                     outside: Outside::Nothing,
-                    derived_keys: None,
+                    attempt: None,
                 })
             }
             ended => Ok(ended??),
@@ -261,7 +314,7 @@ async fn handle(
                 entity: None,
                 outcome,
                 outside: Outside::Nothing,
-                derived_keys: None,
+                attempt: None,
             });
         }
         (Err(reason), Ok(_)) => return Err(reason),
@@ -286,7 +339,7 @@ async fn handle(
         entity: stays.then_some(entity),
         outcome,
         outside: Outside::Nothing,
-        derived_keys: None,
+        attempt: None,
     })
 }
 
@@ -308,12 +361,12 @@ async fn run_in_vain(
     scope: EntityScope,
     stored: Option<EntityRecord>,
     trigger: Trigger,
-    outer: Option<Outer>,
+    run: Option<Run>,
 ) {
     if let Ok(mut entity) = kind.code.load(Box::new(scope), stored).await
         && entity.handle(Trigger::Activate).await.is_ok()
     {
-        drop(nested::scope(outer, entity.handle(trigger)).await);
+        drop(nested::transaction(run, entity.handle(trigger)).await);
     }
 }
 

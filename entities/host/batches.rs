@@ -8,25 +8,24 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::FutureExt;
-use tumen_actors::call_chain::nested::Outer;
+use tumen_actors::call_chain::nested::Run;
 use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::calls::delivery::turns::Turn;
 use tumen_actors::crashes::Noting;
 use tumen_actors::overload::gate::{Claim, Gate};
+use tumen_actors::partitions::router::DerivedKeys;
 use tumen_actors::supervision::LimitGauges;
-use tumen_actors::task;
 use tumen_core::call_chain::CallChain;
-use tumen_core::entities::Reminders;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::nested::OuterRequest;
+use tumen_core::table::attempts::FailedAttempts;
 
 use super::EntityHost;
 use crate::handlers::activations::{Activation, Cause};
@@ -84,25 +83,27 @@ impl EntityHost {
 
             // An entity stays busy until its entry is logged, because its next handler builds on that record.
             let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.messages);
-            self.release_keys(&mut logged);
+            let mut released = Vec::new();
             // Iterate by reference, because the items are large.
             for ended in &mut logged {
                 let slot = ended.slot;
                 let allows_timers = ended.allows_timers;
                 let has_succeeded = !ended.has_failed && ended.rejection.is_none();
+                released.extend(released_keys(ended, has_succeeded));
                 self.handle_logged(ended);
                 // This needs the object, which `handle_logged` returns and the next handler takes again.
                 self.settle_tasks(slot, has_succeeded);
                 self.advance(slot, allows_timers);
             }
 
+            self.partition.release_keys(released);
             logged.clear();
             self.batch.recycle(admitted, logged);
         }
     }
 
     /// Begins a handler of a free entity.
-    pub(crate) fn begin(&mut self, slot: ActivationSlot, cause: Cause, trigger: Trigger) {
+    pub(crate) fn begin(&mut self, slot: ActivationSlot, mut cause: Cause, trigger: Trigger) {
         let activation = &self.active[slot];
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();
@@ -114,12 +115,19 @@ impl EntityHost {
         let callers = self.record_cause(slot, &cause, &mut instance);
         let arrived_at = if let Cause::Call(delivery) = &cause { delivery.arrived_at } else { None };
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
-        let outer = self.outer_of(slot, &cause, &instance.scope().reminders);
+        let run = self.begin_run(slot, &cause);
+        let mut key_origin = None;
+        if let Cause::Call(delivery) = &mut cause {
+            key_origin = self.messages.origin_of_key(&self.partition, delivery);
+        }
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_message = matches!(cause, Cause::SentMessage(_) | Cause::Call(_));
         let message = if let Cause::SentMessage(message) = &cause { Some(&message.bytes[..]) } else { None };
-        instance.scope().outgoing.begin(message, || origin_of(&cause, &id, stored.as_ref()));
+        instance
+            .scope()
+            .outgoing
+            .begin(message, || key_origin.or_else(|| origin_of(&cause, &id, stored.as_ref())));
 
         let lane = Lane { kind: kind.name, work: cause.work() };
         let activation = &mut self.active[slot];
@@ -129,10 +137,11 @@ impl EntityHost {
 
         let runs_twice = self.partition.records.kinds().per_node.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
-        let oversight =
-            Oversight { supervised: self.partition.supervised.clone(), kind, id, arrived_at, gate, noting };
-        let mut handler = HandlerRun { instance, stored, trigger, outer, runs_twice }
-            .run(Running { slot, lane }, oversight, callers, caller)
+        let router = run.as_ref().is_some_and(Run::has_lasting_keys).then(|| self.partition.router.clone());
+        let supervised = self.partition.supervised.clone();
+        let oversight = Oversight { supervised, kind, id, arrived_at, gate, noting, router };
+        let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
+            .run(Running { slot, lane }, oversight, callers, caller, run)
             .boxed();
 
         // Most handlers never wait, and so never enter the set of running ones.
@@ -142,51 +151,25 @@ impl EntityHost {
         }
     }
 
-    /// Returns the request from which a handler's calls derive their keys. `remaining` are the reminders once it has succeeded.
+    /// Begins the run from which a handler's calls derive their keys.
     #[inline]
-    fn outer_of(&self, slot: ActivationSlot, cause: &Cause, remaining: &Reminders) -> Option<Outer> {
+    fn begin_run(&self, slot: ActivationSlot, cause: &Cause) -> Option<Run> {
         let activation = &self.active[slot];
-        let request = match cause {
-            Cause::Call(delivery) => return delivery.outer(),
+        match cause {
+            Cause::Call(delivery) => delivery.begin_run(),
             Cause::SentMessage(message) => {
                 let message = DurableMessage::decode(&message.bytes)?;
-                OuterRequest::of_message(
-                    message.id?,
-                    message.is_returned(),
-                    activation.kind.retry_messages_for,
-                )
+                let retried_for = activation.kind.retry_messages_for;
+                let request = OuterRequest::of_message(message.id?, message.is_returned(), retried_for);
+                Some(Run::new(request, None, FailedAttempts::decode(message.attempts)))
             }
             Cause::Reminder => {
                 let reminders = activation.stored.as_ref()?.reminders();
                 let fired = reminders.first()?;
-                let now = self.partition.unix();
-                let next_in = remaining.get(&fired.name).map(|next| next.due.0.saturating_sub(now.0));
-                OuterRequest::of_reminder(&fired.name, fired.run_time(), next_in.map(Duration::from_millis))
+                let request = OuterRequest::of_reminder(&fired.name, fired.run_time());
+                Some(Run::new(request, None, fired.attempts().cloned().unwrap_or_default()))
             }
-            _ => return None,
-        };
-        Some(Outer { request, deadline: None })
-    }
-
-    /// Releases the keys that these handlers no longer need, once no failover can undo their entries.
-    fn release_keys(&self, logged: &mut [Ended]) {
-        let mut all = Vec::new();
-        for ended in logged {
-            if let Some(mut keys) = ended.derived_keys.take() {
-                keys.is_final &= ended.rejection.is_none();
-                all.push(*keys);
-            }
-        }
-
-        if !all.is_empty()
-            && let Ok(Some((_, reached))) = self.partition.log.wait_for_quorum(None)
-        {
-            let router = self.partition.router.clone();
-            task::spawn(async move {
-                if reached.await.is_ok() {
-                    router.release_keys(all).await;
-                }
-            });
+            _ => None,
         }
     }
 
@@ -318,7 +301,9 @@ impl EntityHost {
             }
             Some(reason) if matches!(cause, Some(Cause::Reminder)) => {
                 let stored = activation.stored.clone();
-                stored.iter().for_each(|stored| self.postpone_reminder(stored, &reason));
+                stored
+                    .iter()
+                    .for_each(|stored| self.postpone_reminder(stored, &reason, ended.attempt.as_deref()));
             }
             Some(reason) => {
                 activation.entity = activation.timers.roll_back(None);
@@ -326,6 +311,14 @@ impl EntityHost {
             }
         }
     }
+}
+
+/// Returns the lasting keys of a handler that was logged. If an attempt may follow, only those of calls that have changed nothing
+/// are released.
+fn released_keys(ended: &Ended, has_succeeded: bool) -> Option<DerivedKeys> {
+    let attempt = ended.attempt.as_ref().filter(|attempt| attempt.request.has_lasting_keys())?;
+    let is_gone = ended.is_rejected_for_good && ended.rejection.is_none();
+    Some(DerivedKeys::of(attempt.all_calls(), has_succeeded || is_gone || attempt.starts_afresh()))
 }
 
 /// Identifies the stored work, a sent message or a reminder, for which a handler runs.

@@ -27,7 +27,7 @@ use crate::projections::writes::Additions;
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
     pub(crate) fn handle_ended(&mut self, slot: ActivationSlot, result: HandlerResult, allows_timers: bool) {
-        let HandlerResult { mut reply, update, entity, mut outcome, outside, derived_keys } = result;
+        let HandlerResult { mut reply, update, entity, mut outcome, outside, attempt } = result;
         if let Some(Cause::Call(delivery)) = &mut self.active[slot].running {
             delivery.outside = outside;
         }
@@ -44,7 +44,8 @@ impl EntityHost {
             entity,
             has_failed: reply.is_err(),
             rejection: None,
-            derived_keys,
+            attempt,
+            is_rejected_for_good: false,
             allows_timers,
         };
         // `NotReady` is not a failure: a stopping entity has rejected a stream, and the caller retries.
@@ -189,20 +190,28 @@ impl EntityHost {
         reply: &Reply,
         outcome: HandlerOutcome,
     ) {
-        if let Err(err) = reply {
-            let verdict = Verdict::of(err, outcome, self.active[ended.slot].kind.retry_messages_for);
-            ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
-        }
+        let Err(err) = reply else { return self.count_delivered(ended.slot, false) };
 
-        // A message that returns to its sender is never delivered again, unlike a dead letter.
-        if let Some(keys) = &mut ended.derived_keys {
-            keys.is_final |=
-                ended.moves.as_ref().is_some_and(|moves| reply.is_err() && !moves.added.is_empty());
-        }
+        let rewritten =
+            ended.attempt.as_ref().and_then(|attempt| message.with_attempts(&attempt.to_stored()));
+        let message = rewritten.as_ref().unwrap_or(message);
+        let verdict = Verdict::of(err, outcome, self.active[ended.slot].kind.retry_messages_for);
+        let Some(moves) = retries::judge(&self.partition, &mut self.messages, message, verdict) else {
+            ended.moves = rewritten.map(|InboxMessage { number, bytes }| {
+                Box::new(Moves {
+                    rewritten: vec![(MessageLocation::Inbox, number, bytes)],
+                    ..Moves::default()
+                })
+            });
+            return;
+        };
 
-        let is_rejected = outcome == HandlerOutcome::Rejected;
-        if ended.moves.is_some() && (reply.is_ok() || is_rejected) {
-            self.count_delivered(ended.slot, is_rejected);
+        // A dead letter may be delivered again.
+        ended.is_rejected_for_good =
+            moves.added.iter().all(|(location, _)| *location != MessageLocation::Dead);
+        ended.moves = Some(Box::new(moves));
+        if outcome == HandlerOutcome::Rejected {
+            self.count_delivered(ended.slot, true);
         }
     }
 
@@ -221,6 +230,9 @@ impl EntityHost {
                 turn.handle_rejected_at_gate(&mut delivery);
             }
             turn.measure(&mut delivery, took);
+            if let Some(attempt) = ended.attempt.as_ref().filter(|_| reply.is_err()) {
+                delivery.record_failed(attempt);
+            }
 
             if self.partition.now.instant > delivery.deadline {
                 self.partition
@@ -265,7 +277,8 @@ impl EntityHost {
             entity,
             has_failed: true,
             rejection: None,
-            derived_keys: None,
+            attempt: None,
+            is_rejected_for_good: false,
             allows_timers: false,
         });
     }

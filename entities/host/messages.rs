@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::entities::messages::DurableMessage;
+use tumen_core::entities::messages::requests::RESUME_SCHEDULE;
 use tumen_core::entities::split_id;
 
 use super::EntityHost;
@@ -56,6 +57,7 @@ impl EntityHost {
         }
         self.begin_ready_messages();
         self.messages_left = MESSAGES_PER_EVENT;
+        self.messages.diverged.advance(&self.reads);
 
         // An effect that started during a stop would be aborted.
         let may_begin = self.phase == Phase::Serving && self.may_begin_messages();
@@ -115,6 +117,10 @@ impl EntityHost {
             return false;
         }
         let Some(message) = DurableMessage::decode(&bytes) else { return false };
+        if message.message == RESUME_SCHEDULE {
+            self.resume_reminder(slot, number, &message);
+            return false;
+        }
         if self.suspects.holds_message(&message) {
             self.messages.inboxes.pause(message.to, self.partition.now.messages + HELD_CHECK_EVERY);
             return false;

@@ -13,7 +13,7 @@ use tumen_core::entities::effects::{self, Cancellation};
 use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::request::CallError;
-use tumen_core::partitions::session::key_rows::{CopiedKey, has_owner, message_of_row};
+use tumen_core::partitions::session::key_rows::{CopiedKey, has_owner, is_open, message_of_row};
 use tumen_core::partitions::session::keys::owners_of_entity;
 use tumen_core::table::Row;
 
@@ -210,11 +210,13 @@ impl EntityHost {
     }
 
     /// The rows of an entity's idempotency keys: those of its calls, and those of the messages that clients have sent it.
+    /// An open key has nothing to roll back.
     fn keys_of(&self, entity: &str) -> [Vec<Row>; 2] {
         let (kind, key) = split_id(entity).unwrap_or_default();
         let reader = self.partition.records.table().read();
-        owners_of_entity(kind, key)
-            .map(|owner| reader.keys_at_end().filter(|row| has_owner(row, owner)).cloned().collect())
+        owners_of_entity(kind, key).map(|owner| {
+            reader.keys_at_end().filter(|row| has_owner(row, owner) && !is_open(row)).cloned().collect()
+        })
     }
 
     fn find_messages(&self, backup: &InBackup, step: &Step) -> Result<Vec<Stored>, CallError> {

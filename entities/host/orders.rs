@@ -3,14 +3,17 @@
 
 use bytes::Bytes;
 use tumen_actors::calls::delivery::Delivery;
+use tumen_actors::clock::random_u128;
 use tumen_actors::codec;
 use tumen_actors::migrations::message_ids::with_id;
+use tumen_actors::partitions::router::DerivedKeys;
 use tumen_actors::table::Table;
-use tumen_core::entities::messages::requests::MessageCommand;
+use tumen_core::entities::messages::requests::{MessageCommand, RESUME_SCHEDULE};
 use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Number};
 use tumen_core::entities::projections::is_projection;
 use tumen_core::partitions::reject_reason::{NO_SUCH_MESSAGE, RejectReason};
 use tumen_core::partitions::request::CallError;
+use tumen_core::table::attempts::FailedAttempts;
 
 use crate::handlers::activations::Activations;
 use crate::messages::retries;
@@ -49,6 +52,7 @@ pub(super) fn carry_out(
         Ok(None) => return partition.reject(delivery, RejectReason::NoSuchMessage.error(NO_SUCH_MESSAGE)),
         Err(err) => return partition.reject(delivery, err),
     };
+    let dead = dead_letter(partition.records.table(), number).ok().flatten();
     if messages.log_request(
         partition,
         delivery,
@@ -57,6 +61,25 @@ pub(super) fn carry_out(
         // No handler finishes here, so nothing else would start the next message after a skip.
         messages.inboxes.resume(&receiver, Some(number));
         messages.shared.effects().resume(number);
+        if let Some(letter) = dead.as_deref().and_then(DurableMessage::decode) {
+            handle_removed(partition, messages, &letter, order);
+        }
+    }
+}
+
+/// Cleans up after the failed attempts of a message that is no longer a dead letter.
+fn handle_removed(
+    partition: &Partition,
+    messages: &mut MessageStore,
+    letter: &DurableMessage<'_>,
+    order: MessageCommand,
+) {
+    let attempts = FailedAttempts::decode(letter.attempts);
+    if attempts.has_diverged {
+        messages.diverged.mark_stale();
+    }
+    if order != MessageCommand::Retry && !attempts.calls.is_empty() {
+        partition.release_keys(vec![DerivedKeys::of(&attempts.calls, true)]);
     }
 }
 
@@ -72,16 +95,26 @@ fn plan(
     let dead = dead_letter(partition.records.table(), number)?;
     if let Some(sent_message) = dead.as_deref().and_then(DurableMessage::decode) {
         let mut moves = Moves { removed: [(MessageLocation::Dead, number)].into(), ..Moves::default() };
+        let retried = |attempts: &[u8]| {
+            DurableMessage { cause: "", since: partition.unix(), attempts, ..sent_message }.encode()
+        };
         match order {
             // The projection's position has moved on, so the read model would ignore the skipped change. Start over
             // instead.
-            MessageCommand::Retry if is_projection(sent_message.name) => {
+            MessageCommand::Retry | MessageCommand::RetryAfresh if is_projection(sent_message.name) => {
                 Follower::find(partition, messages, sent_message.name, sent_message.from)
                     .start_over(Vec::new(), &mut moves);
             }
             MessageCommand::Retry => {
-                let retried = DurableMessage { cause: "", since: partition.unix(), ..sent_message };
-                moves.put(MessageLocation::Inbox, number, retried.encode());
+                moves.put(MessageLocation::Inbox, number, retried(sent_message.attempts));
+            }
+            MessageCommand::RetryAfresh => {
+                let attempts = FailedAttempts::afresh(random_u128()).encode();
+                moves.put(MessageLocation::Inbox, number, retried(&attempts));
+            }
+            // The schedule continues with its next run.
+            MessageCommand::Discard if sent_message.message == RESUME_SCHEDULE => {
+                moves.put(MessageLocation::Inbox, number, retried(&[]));
             }
             MessageCommand::Discard => {}
             MessageCommand::Skip => return Ok(None),
@@ -110,7 +143,7 @@ fn plan(
     let projection = effect.as_ref().filter(|_| is_projection(sent_message.name));
     let moves = match order {
         MessageCommand::Retry => Moves::default(),
-        MessageCommand::Discard => {
+        MessageCommand::Discard | MessageCommand::RetryAfresh => {
             return rejected("this message is still being retried; nothing changed; skip it first");
         }
         // The handler's entry also removes the message, so it would end up both handled and dead (O8).

@@ -286,6 +286,9 @@ impl EntityHost {
                     self.release_delayed(until);
                 }
             }
+            Finished::Diverged(letter) => {
+                self.messages.diverged.handle_found(&self.partition, letter.as_deref());
+            }
             Finished::Reminders(fetched) => self.schedule.handle_fetched(now, fetched, &mut self.alarm),
         }
     }

@@ -3,13 +3,19 @@
 use tokio::time::Instant;
 use tumen_actors::supervision::{WorkOutcome, WorkRun};
 use tumen_core::UnixMillis;
+use tumen_core::entities::messages::requests::RESUME_SCHEDULE;
+use tumen_core::entities::messages::{DurableMessage, MessageLocation, Moves, Number};
 use tumen_core::entities::{Calendar, EntityRecord, ReminderTurn, Reminders};
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::session::attempts::Attempt;
 use tumen_core::supervision::{self, ActorName, Trouble};
+use tumen_core::table::attempts::FailedAttempts;
 
 use super::EntityHost;
 use crate::handlers::concurrency::Work;
+use crate::messages::retries;
+use crate::messages::store::MessageEntry;
 use crate::partition::slot::ActivationSlot;
 use crate::schedules::due::LateReminders;
 
@@ -27,7 +33,7 @@ impl EntityHost {
             let mut reminders = stored.reminders();
             let scheduled_at = reminders.scheduled_at();
             let waits = reminders.handle_clock_behind(since, Calendar { now, ..self.partition.calendar() });
-            if !self.store_reminders(&stored, reminders) {
+            if !self.store_reminders(&stored, reminders, None) {
                 break;
             }
             tracing::debug!(entity = ?id, "reminders corrected, the wall clock is behind the one that set them");
@@ -83,11 +89,11 @@ impl EntityHost {
         match reminders.take_turn(self.partition.calendar()) {
             ReminderTurn::Runs => return reminders.first().map(|first| first.name.clone()),
             // If it is still due, the alarm comes back for it.
-            ReminderTurn::Changed => drop(self.store_reminders(&stored, reminders)),
+            ReminderTurn::Changed => drop(self.store_reminders(&stored, reminders, None)),
             ReminderTurn::LacksCron => {
                 let error = runtime_rejection("its cron expression needs tumen's feature `cron`");
                 self.record_reminder_work(slot, &WorkOutcome::Failed(error.to_string()));
-                self.postpone_reminder(&stored, &error);
+                self.postpone_reminder(&stored, &error, None);
             }
         }
         None
@@ -102,22 +108,94 @@ impl EntityHost {
         self.partition.supervised.record_work(run, outcome);
     }
 
-    /// Stores a later time for the first reminder of an entity that has no running handler.
-    pub(super) fn postpone_reminder(&mut self, stored: &EntityRecord, err: &CallError) {
+    /// Stores a later time for the first reminder of an entity that has no running handler, with the calls of the attempt that has
+    /// failed. If that has diverged, the reminder pauses, and a dead letter stands for its run.
+    pub(super) fn postpone_reminder(
+        &mut self,
+        stored: &EntityRecord,
+        err: &CallError,
+        attempt: Option<&Attempt>,
+    ) {
         let mut reminders = stored.reminders();
-        let reminder = reminders.first().map(|first| first.name.as_str());
-        tracing::warn!(entity = ?stored.id(), reminder, error = %err, "reminder failed, it fires again later");
-        reminders.handle_failed(self.partition.calendar());
-        self.store_reminders(stored, reminders);
+        let Some(name) = reminders.first().map(|first| first.name.clone()) else { return };
+        let calendar = self.partition.calendar();
+        reminders.handle_failed(calendar);
+
+        let mut pause = None;
+        if let Some(mut attempts) = attempt.map(Attempt::to_stored) {
+            if attempts.has_diverged {
+                pause = self.plan_pause(stored, &name, &attempts, err);
+            }
+            // Without a dead letter, nobody could resume the reminder.
+            attempts.has_diverged = pause.is_some();
+            reminders.set_attempts(calendar, &name, attempts);
+        }
+
+        if pause.is_none() {
+            tracing::warn!(entity = ?stored.id(), reminder = name, error = %err, "reminder failed, it fires again later");
+        }
+        self.store_reminders(stored, reminders, pause);
+    }
+
+    /// Returns the moves that store the dead letter of a paused reminder, unless the partition has too many.
+    fn plan_pause(
+        &self,
+        stored: &EntityRecord,
+        name: &str,
+        attempts: &FailedAttempts,
+        err: &CallError,
+    ) -> Option<Moves> {
+        let kind = self.partition.records.kinds().get(stored.kind_and_key().0).ok()?;
+        let letter = DurableMessage {
+            to: stored.id(),
+            from: "",
+            message: RESUME_SCHEDULE,
+            name: &format!("paused schedule {:?}", kind.code.name_of_reminder(name)),
+            since: self.partition.unix(),
+            trace: "",
+            rejection: "",
+            cause: "",
+            body: &[],
+            id: attempts.id,
+            attempts: &attempts.encode(),
+        };
+        let letter = retries::dead_letter(&self.partition, &letter, &err.failure()?.text)?;
+        Some(Moves { added: vec![(MessageLocation::Dead, letter)], ..Moves::default() })
+    }
+
+    /// Handles a [`RESUME_SCHEDULE`] in the inbox of a free entity. The schedule may have been cancelled in the meantime.
+    pub(super) fn resume_reminder(
+        &mut self,
+        slot: ActivationSlot,
+        number: Number,
+        message: &DurableMessage<'_>,
+    ) {
+        let moves = Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() };
+        if let Some(stored) = self.active[slot].stored.clone() {
+            let mut reminders = stored.reminders();
+            reminders.resume(self.partition.calendar(), message.id, FailedAttempts::decode(message.attempts));
+            self.store_reminders(&stored, reminders, Some(moves));
+        } else if self.messages.log_moves(&self.partition, moves, message.to).is_err() {
+            self.schedule.pause(self.partition.now.instant);
+        }
+        // No handler finishes here, so nothing else would start the entity's next message.
+        self.messages.inboxes.defer(message.to);
     }
 
     /// Replaces the reminders of an entity that has no running handler. Returns `false` if the log rejected the change,
     /// in which case timers pause.
-    fn store_reminders(&mut self, stored: &EntityRecord, reminders: Reminders) -> bool {
+    fn store_reminders(&mut self, stored: &EntityRecord, reminders: Reminders, moves: Option<Moves>) -> bool {
         let record = stored.with_reminders(&reminders);
         let mut entry = self.batch.begin_entry(&self.partition.records);
         let logged = entry.replace_entity(Some(stored), &record).map(|()| entry.finish());
-        let logged = logged.and_then(|changes| self.partition.lock_log().finish(None, changes));
+        let logged = logged.and_then(|changes| {
+            let mut log = self.partition.lock_log();
+            let Some(moves) = moves else { return log.finish(None, changes) };
+            self.messages.log(
+                &mut log,
+                MessageEntry { changes, moves, receiver: stored.id(), ..MessageEntry::default() },
+            )
+        });
         match (&logged, self.active.find(stored.id())) {
             (Err(_), _) => self.schedule.pause(self.partition.now.instant),
             (Ok(()), Some(slot)) => {

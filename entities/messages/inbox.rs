@@ -4,7 +4,8 @@
 //! With many partitions, most batches contain only one message. So batches that are in the mailbox together share one
 //! log entry.
 
-use tumen_actors::calls::delivery::Delivery;
+use bytes::Bytes;
+use tumen_actors::calls::delivery::{Delivery, PendingReply};
 use tumen_actors::calls::state_machine::DurableLog;
 use tumen_actors::clock::random_u128;
 use tumen_actors::codec;
@@ -143,13 +144,34 @@ pub(crate) fn handle_posted(
     messages: &mut MessageStore,
     mut delivery: Delivery,
 ) -> bool {
-    match posting(partition, messages, &mut delivery) {
+    let body = delivery.body.clone();
+    let posted = codec::decode_borrowed::<Posted<'_>>(&body).ok();
+    let Some((posted, (kind, key))) = posted.and_then(|posted| Some((posted, split_id(posted.to)?))) else {
+        partition.reject(delivery, malformed());
+        return false;
+    };
+    if let Some(note) = &mut delivery.key_note {
+        note.exclude_other_way(kind, key);
+    }
+
+    // This comes first, because the message's id may follow from the history of its key.
+    let begun = partition.lock_log().begin(&mut delivery);
+    if let Err(outcome) = begun {
+        delivery.send_outcome(outcome);
+        return false;
+    }
+
+    match posting(partition, messages, &posted, &mut delivery) {
         Ok(moves) => {
             drop(delivery.take_body());
-            messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() })
+            let answer = Some(PendingReply { delivery, reply: Ok(Bytes::new()) });
+            messages
+                .log(&mut partition.lock_log(), MessageEntry { answer, moves, ..MessageEntry::default() })
+                .is_ok()
         }
         Err(err) => {
-            partition.reject(delivery, err);
+            partition.lock_log().abandon(&delivery);
+            delivery.reply(Err(err));
             false
         }
     }
@@ -158,18 +180,15 @@ pub(crate) fn handle_posted(
 fn posting(
     partition: &Partition,
     messages: &MessageStore,
+    posted: &Posted<'_>,
     delivery: &mut Delivery,
 ) -> Result<Moves, CallError> {
-    let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
-    let (kind, key) = split_id(posted.to).ok_or_else(malformed)?;
-    if let Some(note) = &mut delivery.key_note {
-        note.exclude_other_way(kind, key);
-    }
     if posted.delay.is_zero() && messages.inboxes.full().contains_key(posted.to) {
         return Err(backlog_full(posted.to));
     }
-    let id = random_u128();
-    let (due, message) = seal(&posted, Some(id), "", partition.unix(), delivery.callers.trace(), "")?;
+    let origin = messages.origin_of_key(partition, delivery);
+    let id = origin.map_or_else(random_u128, |mut origin| origin.next_message_id(posted.name, posted.to, 0));
+    let (due, message) = seal(posted, Some(id), "", partition.unix(), delivery.callers.trace(), "")?;
     if due.is_some() {
         messages.shared.check_delayed(partition.records.table(), posted.to, message.len())?;
     } else {
@@ -182,8 +201,8 @@ fn posting(
     partition.log.check_capacity()?;
     partition.records.begin_entry(&mut partition.records.free_capacity()).reserve(moves.growth())?;
 
-    if let Some(note) = &mut delivery.key_note {
-        note.protect_message(id);
+    if let Some(key_use) = &mut delivery.key_use {
+        key_use.message = Some(id);
     }
     Ok(moves)
 }

@@ -5,11 +5,13 @@
 //!           ├─ rejects it ─▶ back to its sender; dead if it has none, or is on its way back
 //!           ├─ no entity ──▶ back to its sender; dropped unless that takes it
 //!           ├─ crashes ────▶ dead, once it is found out
+//!           ├─ diverges ───▶ dead
 //!           └─ fails ──────▶ pause, again; dead after `RETRY_MESSAGES_FOR`
 //! ```
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tumen_actors::clock;
 use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MessageLocation, Moves, Number};
 use tumen_core::partitions::failure::stored::spell;
@@ -153,22 +155,20 @@ pub(crate) fn burying(
     message: &DurableMessage<'_>,
     cause: &str,
 ) -> Option<Moves> {
+    let mut moves = Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() };
+    moves.put(MessageLocation::Dead, number, dead_letter(partition, message, cause)?);
+    Some(moves)
+}
+
+/// Encodes a new dead letter. Returns `None` if there is no capacity for it.
+pub(crate) fn dead_letter(partition: &Partition, message: &DurableMessage<'_>, cause: &str) -> Option<Bytes> {
     // Dead letters stay until an operator acts, so only this limit bounds them.
-    (partition.records.read().messages_len(MessageLocation::DEAD) < DEAD_LEN_MAX).then(|| {
-        let entity = message.to;
-        let name = message.name;
-        tracing::error!(
-            ?entity,
-            name,
-            error = cause,
-            "sent message is a dead letter, see `tumen messages dead`"
-        );
-        let mut moves = Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() };
-        moves.put(
-            MessageLocation::Dead,
-            number,
-            DurableMessage { cause, since: partition.unix(), ..*message }.encode(),
-        );
-        moves
-    })
+    if partition.records.read().messages_len(MessageLocation::DEAD) >= DEAD_LEN_MAX {
+        return None;
+    }
+
+    let entity = message.to;
+    let name = message.name;
+    tracing::error!(?entity, name, error = cause, "sent message is a dead letter, see `tumen messages dead`");
+    Some(DurableMessage { cause, since: partition.unix(), ..*message }.encode())
 }

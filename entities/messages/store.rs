@@ -14,12 +14,15 @@ use tumen_actors::replication::{LockedLog, NewKeys};
 use tumen_actors::table::{Table, TableError};
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::is_effect;
+use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Backlog;
 use tumen_core::entities::messages::{DurableMessage, MARKS, Marks, MessageLocation, Moves, Number};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
+use tumen_core::table::attempts::FailedAttempts;
 use tumen_core::table::{CollectionId, Row};
 
+use super::diverged::{DivergedReport, has_diverged};
 use super::quorum_waits::QuorumWaits;
 use crate::decisions::inbox::Inboxes;
 use crate::decisions::ledger::Ledger;
@@ -59,6 +62,7 @@ pub(crate) struct MessageStore {
     /// No delayed message is due before this time. `None` if there are no delayed messages.
     next_delayed: Option<UnixMillis>,
     pub(crate) quorum: QuorumWaits,
+    pub(crate) diverged: DivergedReport,
     /// Number of entries that no write quorum had when the log was last locked.
     lag: u64,
     /// True if the program has effects, whose ids are derived from the ids of messages.
@@ -89,6 +93,7 @@ impl MessageStore {
             marks: Marks::default(),
             next_delayed: None,
             quorum: QuorumWaits::default(),
+            diverged: DivergedReport::default(),
             lag: 0,
             derives_ids: kinds.all.iter().any(|kind| kind.effects.len() > kind.projections.len()),
             has_id_rows: false,
@@ -110,6 +115,18 @@ impl MessageStore {
 
     pub(crate) const fn derives_ids(&self) -> bool {
         self.derives_ids
+    }
+
+    /// Returns the origin of a running request with an idempotency key, and records the time of the key's first use.
+    #[inline]
+    pub(crate) fn origin_of_key(&self, partition: &Partition, delivery: &mut Delivery) -> Option<Origin> {
+        let key_use = delivery.key_use.as_mut()?;
+        // A key with a lifetime of its own doesn't belong to a request that a client may retry.
+        let is_of_client = delivery.callers.key_lifetime().is_none();
+        if !self.derives_ids || !is_of_client || !partition.router.routing_table().stores_attempts() {
+            return None;
+        }
+        Some(Origin::of_key(key_use.own_key, *key_use.first_use.get_or_insert_with(|| partition.unix())))
     }
 
     pub(crate) const fn is_active(&self) -> bool {
@@ -196,6 +213,10 @@ impl MessageStore {
         self.next_delayed = Some(UnixMillis(0));
         if !table.read().has_items_in_files(MessageLocation::DELAYED) {
             self.find_next_delayed(table);
+        }
+        self.diverged.withdraw();
+        if table.read().message_count(MessageLocation::DEAD) > 0 {
+            self.diverged.mark_stale();
         }
         if self.backlog(table).is_used {
             // The previous primary may have left messages in the outbox. They are sent only after a wait for the quorum
@@ -360,7 +381,12 @@ impl MessageStore {
         for (_, number, message) in
             moves.rewritten.iter().filter(|(location, ..)| *location == MessageLocation::Inbox)
         {
-            self.shared.effects().rewrite(*number, &self.shared.charge(message.clone()));
+            let message = self.shared.charge(message.clone());
+            if DurableMessage::is_effect(&message) {
+                self.shared.effects().rewrite(*number, &message);
+            } else {
+                self.inboxes.rewrite(receiver, *number, message);
+            }
         }
         for (nth, (location, message)) in moves.added.into_iter().enumerate() {
             let message = self.shared.charge(message);
@@ -377,6 +403,7 @@ impl MessageStore {
                     self.shared.delayed().add(&message);
                     self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)));
                 }
+                MessageLocation::Dead if has_diverged(&message) => self.diverged.mark_stale(),
                 MessageLocation::Dead => {}
             }
         }
@@ -458,4 +485,13 @@ pub(crate) fn sent_messages(
 pub(crate) struct InboxMessage {
     pub(crate) number: Number,
     pub(crate) bytes: Bytes,
+}
+
+impl InboxMessage {
+    /// Returns the message with these failed attempts, unless it has them already.
+    pub(crate) fn with_attempts(&self, attempts: &FailedAttempts) -> Option<Self> {
+        let attempts = &attempts.encode()[..];
+        let message = DurableMessage::decode(&self.bytes).filter(|message| message.attempts != attempts)?;
+        Some(Self { number: self.number, bytes: DurableMessage { attempts, ..message }.encode() })
+    }
 }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tumen_actors::calls::state_machine::DurableLog;
 use tumen_actors::crashes::Noting;
 use tumen_actors::overload::gate::Gate;
+use tumen_actors::partitions::Router;
 use tumen_actors::supervision::{Count, Interrupted, SupervisedInstance};
 use tumen_core::crashes::{Suspension, Work};
 use tumen_core::partitions::entry::Changes;
@@ -30,6 +31,8 @@ pub(crate) struct Oversight {
     pub(crate) gate: Option<Box<Gate>>,
     /// `None` unless the node is looking for code that crashes its process.
     pub(crate) noting: Option<Noting>,
+    /// Set if the keys of the handler's calls are [lasting](tumen_core::partitions::session::nested).
+    pub(crate) router: Option<Router>,
 }
 
 /// Why an entity's code has no result.
@@ -47,7 +50,8 @@ pub(crate) enum HandlerOutcome {
     Rejected,
     /// The runtime has rejected the message or the handler's result.
     Denied,
-    /// The handler was not run, because it is known to crash the process.
+    /// The handler must not run again until an operator acts. It is known to crash the process, or it has
+    /// [diverged](tumen_core::partitions::session::attempts) from its failed attempts.
     Blocked,
     /// The handler was dropped, because its partition is leaving this node or the lease has expired. The next primary
     /// with a lease runs it again.

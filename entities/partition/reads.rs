@@ -65,6 +65,8 @@ pub(crate) enum Finished {
     /// The delayed messages that are due by this time are now in the caches.
     Delayed(UnixMillis),
     Reminders(Fetched),
+    /// A dead letter for the [`DivergedReport`](crate::messages::diverged::DivergedReport).
+    Diverged(Option<Bytes>),
 }
 
 impl Reads {

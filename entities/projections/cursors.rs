@@ -193,6 +193,7 @@ impl<'a> Follower<'a> {
 
         let message = DurableMessage {
             id: None,
+            attempts: &[],
             to: &receiver(self.name, random_u128(), split_id(self.id).unwrap_or_default().1),
             from: self.id,
             message: MessageId::of(self.name).in_encoding(Encoding::Named),

@@ -316,7 +316,20 @@ pub(crate) fn seal(
     let trace = &DurableMessage::trace_text(trace);
     Ok((
         due,
-        DurableMessage { to, from, message, name, since, trace, rejection: "", cause, body, id }.encode(),
+        DurableMessage {
+            to,
+            from,
+            message,
+            name,
+            since,
+            trace,
+            rejection: "",
+            cause,
+            body,
+            id,
+            attempts: &[],
+        }
+        .encode(),
     ))
 }
 

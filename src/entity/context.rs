@@ -13,6 +13,7 @@ use tumen_core::names::FencingToken;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::table::attempts::FailedAttempts;
 use tumen_core::{NodeName, encoding};
 use tumen_entities::EntityScope;
 
@@ -151,9 +152,13 @@ impl<E: Entity> EntityContext<E> {
     ) -> Result<()> {
         self.check_not_deleted("a reminder")?;
         // The previous reminder may be stored with another message. If there is one, `set` can no longer fail.
+        let attempts = self.attempts_of_replaced(stored);
         self.remove_reminder(schedules::name_of(stored));
         let now = self.scope.clock.unix();
         self.scope.reminders.set(now, stored, delay, false).map_err(|err| reminder_error(&err))?;
+        if let Some(attempts) = attempts {
+            self.scope.reminders.set_attempts(Calendar { now, read_cron }, stored, attempts);
+        }
         self.scope.record_reminder(stored, subject);
         Ok(())
     }
@@ -168,13 +173,23 @@ impl<E: Entity> EntityContext<E> {
         self.check_not_deleted("a reminder")?;
         let calendar = Calendar { now: self.scope.clock.unix(), read_cron };
         let replaced = self.find_reminder(schedules::name_of(stored)).map(|reminder| reminder.name.clone());
+        let attempts = self.attempts_of_replaced(stored);
 
         let reminders = &mut self.scope.reminders;
         reminders
             .set_rule(calendar, stored, replaced.as_deref(), rule)
             .map_err(|err| reminder_error(&err))?;
+        if let Some(attempts) = attempts {
+            reminders.set_attempts(calendar, stored, attempts);
+        }
         self.scope.record_reminder(stored, subject);
         Ok(())
+    }
+
+    /// Returns the failed attempts of the reminder that a new one replaces. The new one inherits them, or its first run would
+    /// make their calls a second time.
+    fn attempts_of_replaced(&self, stored: &str) -> Option<FailedAttempts> {
+        self.find_reminder(schedules::name_of(stored))?.attempts().cloned()
     }
 
     pub(super) fn find_reminder(&self, name: &str) -> Option<&Reminder> {

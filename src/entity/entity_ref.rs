@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tumen_actors::call_chain::nested;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::entities::handlers::condition::Condition;
 use tumen_core::entities::requests::{CALL, QUERY};
@@ -154,7 +155,8 @@ impl<E: Entity> EntityRef<E> {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
-        let prepared = self.address.prepare(E::KIND, request, &message, options.idempotency_key.is_some());
+        let has_key = options.idempotency_key.is_some() || (request == CALL && nested::is_in_scope());
+        let prepared = self.address.prepare(E::KIND, request, &message, has_key);
         drop(message);
         let options = self.address.node.partition_client().declared(M::CALL_DEADLINE, options);
         self.address.send(request, M::name(), prepared, options).map(read_named_reply::<M::Reply>)

@@ -35,7 +35,8 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     /// period again restarts the wait. Setting a cron expression again neither skips a run nor repeats one.
     ///
     /// If the method fails, its changes are rolled back. It is retried with delays from 0.25 s to 5 minutes, until it has had 5
-    /// attempts and the next run is due.
+    /// attempts and the next run is due. A run that has changed another entity or a replicated worker is retried until it succeeds.
+    /// The schedule pauses if such a retry [makes other calls](Error::undone).
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};

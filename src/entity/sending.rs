@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tumen_actors::call_chain::nested;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::handlers::condition::{self, Condition};
@@ -19,6 +20,9 @@ use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result, TypedError};
 use crate::message::{KeyedContent, Message};
 use crate::node::Node;
+
+const SENT_IN_HANDLER: &str = "a message that an entity's handler sends through an `EntityRef` would survive the handler's \
+    rollback, so use `cx.send_to::<Kind>(key).method(..)?`, or `cx.send` for a hand-written message; nothing was sent";
 
 /// A message that entities of the kind `E` handle. This trait is implemented automatically for each message
 /// for which `E` implements [`EntityHandler`].
@@ -50,11 +54,11 @@ impl<E: Entity> EntityContext<E> {
 
 impl<E: Entity> EntityRef<E> {
     /// Durably stores a message for this entity, and returns without waiting for the handler. The message changes the
-    /// entity exactly once. If the entity rejects the message, it becomes a dead letter. Inside a handler, use
-    /// [`EntityContext::send`] instead, which is part of the handler's transaction.
+    /// entity exactly once. If the entity rejects the message, it becomes a dead letter.
     ///
     /// # Errors
-    /// As [`Self::call`] and [`EntityContext::send`].
+    /// As [`Self::call`] and [`EntityContext::send`]. In an entity's handler, tumen rejects this method. Use
+    /// [`EntityContext::send`] there, which is part of the handler's transaction.
     pub async fn send<M: Message>(&self, message: M) -> Result<()>
     where
         E: EntityHandler<M>,
@@ -81,7 +85,12 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityHandler<M>,
     {
-        let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose()?;
+        if nested::is_in_transaction() {
+            return Err(Error::runtime_rejection(SENT_IN_HANDLER));
+        }
+
+        let has_key = options.idempotency_key.is_some() || nested::is_in_scope();
+        let keyed = has_key.then(|| KeyedContent::for_entity(&message)).transpose()?;
         let node = &self.address.node;
         let outgoing = Outgoing::of(node, E::KIND, self.key(), self.address.condition, &message)?;
         drop(message);

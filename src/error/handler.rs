@@ -7,6 +7,7 @@
 use std::fmt;
 
 use serde::Serialize;
+use tumen_actors::call_chain::nested;
 use tumen_actors::caller::changes;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::Invalid;
@@ -48,6 +49,8 @@ pub struct HandlerError {
     pub(crate) error: CallError,
     pub(super) code: &'static str,
     cause: Option<ErrorCause>,
+    /// See [`Error::undone`].
+    is_undone: bool,
 }
 
 /// An error from tumen that a handler received and propagated. If it passed through several handlers, this is the
@@ -70,7 +73,7 @@ impl HandlerError {
             let Source { code, actor } = failure.source.clone()?;
             Some(ErrorCause { code, message: failure.reason().to_owned(), actor })
         });
-        let mut handler = Self { code: error.code(), error, cause };
+        let mut handler = Self { code: error.code(), error, cause, is_undone: false };
         if handler.is_unavailable() {
             handler.code =
                 handler.passed_on().and_then(|cause| unavailable(&cause.code)).unwrap_or("not_ready");
@@ -132,6 +135,50 @@ impl Error {
         }
     }
 
+    /// Declares that the handler which returns this error has undone all calls that it has made to entities and replicated
+    /// workers. Its next attempt then starts afresh, so that its calls run again.
+    ///
+    /// Without this declaration, a retry gets the stored replies to the calls that have taken effect, and has to make all of
+    /// them again. If it omits or changes one, its sent message becomes a dead letter, or its schedule pauses.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Stock;
+    /// # #[tumen::entity("stock")] impl Stock { fn reserve(&mut self) {} fn release(&mut self) {} }
+    /// # async fn print_label() -> std::io::Result<()> { Ok(()) }
+    /// # async fn f(stock: EntityRef<Stock>) -> Result<()> {
+    /// stock.reserve().await?;
+    /// if let Err(err) = print_label().await {
+    ///     stock.release().await?;
+    ///     return Err(Error::failed(err).undone()); // the retry reserves again
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The declaration is stored only when the handler returns. If the node crashes between `release` and the return, the next
+    /// run gets the stored reply of `reserve`. So prefer to fail without undoing, and let the retry continue.
+    ///
+    /// The handler's caller receives the error without the declaration. It has no effect until the cluster's version is 0.3.0.
+    #[must_use]
+    pub fn undone(self) -> Self {
+        match self {
+            Self::Typed(mut typed) => {
+                typed.is_undone = true;
+                Self::Typed(typed)
+            }
+            Self::Handler(handler) => Self::Handler(Box::new(HandlerError { is_undone: true, ..*handler })),
+            other => Self::Handler(Box::new(HandlerError::new(other.into_call_error()))).undone(),
+        }
+    }
+
+    const fn is_undone(&self) -> bool {
+        match self {
+            Self::Typed(typed) => typed.is_undone,
+            Self::Handler(handler) => handler.is_undone,
+            _ => false,
+        }
+    }
+
     /// True if the request ran before, and a deletion has erased its reply.
     #[cfg(feature = "http")]
     pub(crate) fn is_reply_erased(&self) -> bool {
@@ -162,6 +209,10 @@ impl Error {
     /// handler, it would send the outer message again, although the handler has carried out a part of it.
     #[cold]
     pub(crate) fn into_call_error(self) -> CallError {
+        if self.is_undone() {
+            nested::declare_undone();
+        }
+
         let mut error = match self {
             Self::Typed(typed) => return CallError::Rejected(typed.to_failure()),
             Self::Handler(handler) => handler.error,

@@ -26,10 +26,13 @@ pub struct TypedError {
     status: u16,
     value: Box<RawValue>,
     #[serde(skip)]
-    pub(super) maybe_changed: bool,
+    pub(crate) maybe_changed: bool,
     /// See [`Error::into_incomplete`].
     #[serde(skip)]
     pub(super) is_incomplete: bool,
+    /// See [`Error::undone`].
+    #[serde(skip)]
+    pub(crate) is_undone: bool,
 }
 
 impl TypedError {
@@ -103,6 +106,7 @@ impl Error {
                     value,
                     maybe_changed: false,
                     is_incomplete: false,
+                    is_undone: false,
                 }));
             }
             Ok(_) => format!("its JSON has more than {LEN_MAX} bytes"),

@@ -9,12 +9,14 @@
 //! 4. `caveats` marks the response if this node's knowledge may be outdated.
 //!
 //! `web_socket` takes over a connection that upgrades, and `options` has what the application passed to its builder.
+//! `idempotent` is a layer for the application's routes.
 
 pub(crate) mod body_buffer;
 pub(crate) mod caveats;
 pub(crate) mod connection;
 pub(crate) mod connection_slots;
 pub(crate) mod head_timer;
+pub(crate) mod idempotent;
 pub(crate) mod listener;
 pub(crate) mod measuring;
 pub(crate) mod nesting;

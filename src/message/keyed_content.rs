@@ -7,7 +7,8 @@ use tumen_core::partitions::content::Content;
 use super::{AnyMessage, NamedMessage, encode_message};
 use crate::error::{Error, Result};
 
-/// What a call with an idempotency key needs besides the bytes of its message.
+/// What a call with an idempotency key, or with a derived one, needs besides the bytes of its message.
+#[derive(Clone)]
 pub(crate) struct KeyedContent {
     pub(crate) name: &'static str,
     pub(crate) content: Content,

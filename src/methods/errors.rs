@@ -10,6 +10,7 @@ use futures_util::TryFutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::doubts;
 use super::message::Returns;
 use crate::error::{Error, Result, sources};
 use crate::json::{ErrorSchema, schema_of};
@@ -48,7 +49,11 @@ pub const fn error_schema<E: DeserializeOwned>(name: &'static str) -> ErrorSchem
 /// A variant has no place for [`Error::changed`]. A running handler knows what its calls have changed. Anywhere else,
 /// the variant may be the rejection of a handler that had changed another actor.
 pub fn from_variant(name: &str, status: u16, variant: &(impl Serialize + Display)) -> Error {
-    let error = Error::typed(name, status, variant);
+    let mut error = Error::typed(name, status, variant);
+    if let Error::Typed(typed) = &mut error {
+        typed.maybe_changed = doubts::is_recorded(name, variant);
+    }
+
     if changes::outside().is_some_and(|outside| outside <= Outside::Unseen) {
         error
     } else {
@@ -57,11 +62,18 @@ pub fn from_variant(name: &str, status: u16, variant: &(impl Serialize + Display
 }
 
 /// Returns the value of a typed error with this name.
-pub fn typed_value<E: DeserializeOwned>(error: &Error, name: &str) -> Option<E> {
-    match error {
-        Error::Typed(typed) if typed.name() == name => typed.value(),
-        _ => None,
+pub fn typed_value<E: DeserializeOwned + Serialize>(error: &Error, name: &str) -> Option<E> {
+    let Error::Typed(typed) = error else { return None };
+    // A variant would lose the declaration of `Error::undone`.
+    if typed.name() != name || typed.is_undone {
+        return None;
     }
+
+    let variant = typed.value()?;
+    if typed.maybe_changed && changes::outside().is_none() {
+        doubts::record(name, &variant);
+    }
+    Some(variant)
 }
 
 /// Gives a call the error of its method.

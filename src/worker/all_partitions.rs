@@ -114,8 +114,7 @@ async fn call_all(
     node.partition_client().check_partition(PartitionId::user(0))?;
 
     let call = |partition| {
-        let call =
-            node.worker_client().call_partition_prepared(partition, Ok(message.copy_without_key()), options);
+        let call = node.worker_client().call_partition_prepared(partition, Ok(message.clone()), options);
         call.map(move |result| (partition, result.map(|(reply, _)| reply)))
     };
     let calls: Vec<_> = node.partition_client().of_users().into_iter().map(call).collect();

@@ -9,6 +9,7 @@ mod correct;
 mod effects;
 mod memory;
 mod outside;
+mod retries;
 mod singletons;
 mod unnoticed;
 
@@ -61,6 +62,8 @@ catalogue! {
     clients::timeout_taken_for_failure, 0, "each deposit counts once";
     clients::read_then_write, 0, "each deposit counts once";
     clients::transfer_by_call, 0, "the money is all there";
+    retries::undo_without_declaration, 1, "charged";
+    retries::call_from_changing_state, 0, "counter.add to \"charged\" with other content";
     memory::timer_for_schedule, 0, "each hold ends";
     memory::state_only_handed_over, 0, "a ticket was given out twice";
     memory::changed_before_save, 11, "each guest is on the list";

@@ -1,5 +1,8 @@
 //! A handler's calls take effect once, although a failover makes the handler run again.
 
+mod retries;
+mod retry_storm;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;

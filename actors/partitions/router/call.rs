@@ -18,6 +18,7 @@ use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::entities::watches::events::WATCH;
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::ids::{GroupId, NodeName, Version};
+use tumen_core::partitions::content::Digest;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::reject_reason::{RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
@@ -49,6 +50,8 @@ pub(crate) struct Call<'a> {
     /// Receives the position on which the reply depends, if the caller asked for it.
     pub(super) position: Option<&'a Mutex<LogPosition>>,
     pub(super) key_details: Option<&'a KeyDetails>,
+    /// The content of a call that may get a derived key.
+    pub(super) digest: Option<&'a Digest>,
     /// Number in its [id](crate::caller), once a call of the application has begun.
     pub(super) number: Option<NonZeroU64>,
 }

@@ -40,10 +40,12 @@ use tumen_core::{MonotonicTime, SortedMap};
 
 use super::call::{Call, EndedAttempt};
 use super::casts::LineId;
+use super::keyed_call::KeyDetails;
 use super::known_kinds::KnownKinds;
 use super::receiving::is_rejected_unseen;
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{CallOptions, Router, Target};
+use crate::call_chain::nested::{self, DerivedKey};
 use crate::caller::changes;
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::worker::DuplicateHandling;
@@ -164,16 +166,7 @@ impl<'a> Attempts<'a> {
         if first_try.is_none()
             && let Some((key, details)) = self.router.derive_key(call)
         {
-            let keyed = Keyed { key, fingerprint: details.fingerprint };
-            let call = Call { body: call.body.clone(), key_details: Some(&details), ..*call };
-            let reply = self.send_keyed(&call, keyed, deadline).await;
-            if KeyConflict::of(&reply).is_some() {
-                return Err(CallError::WorkerFailed(OTHER_CONTENT.into()));
-            }
-            if !call.is_repeatable() && reply.as_ref().err().is_none_or(CallError::maybe_changed) {
-                changes::make_repeatable();
-            }
-            return reply;
+            return self.send_nested(call, &key, &details, deadline).await;
         }
 
         if let Some(key) = call.options.idempotency_key {
@@ -201,6 +194,41 @@ impl<'a> Attempts<'a> {
                 CallOutcome::RetryInNewSession => {}
             }
         }
+    }
+
+    /// Sends a call with its derived key, and records its outcome for the running handler.
+    async fn send_nested(
+        &mut self,
+        call: &Call<'_>,
+        derived: &DerivedKey,
+        details: &KeyDetails,
+        deadline: Deadline,
+    ) -> Reply {
+        // This comes first, because the handler may drop the call.
+        if !call.is_repeatable() {
+            changes::make_repeatable();
+        }
+
+        let keyed = Keyed { key: derived.key, fingerprint: details.fingerprint };
+        let call = Call { body: call.body.clone(), key_details: Some(details), ..*call };
+        #[cfg(feature = "testing")]
+        let router = self.router;
+        let send = self.send_keyed(&call, keyed, deadline);
+        #[cfg(feature = "testing")]
+        let send = router.explore_nested(&call, send);
+        let mut reply = send.await;
+
+        nested::end_call(derived, &reply, self.lost_runs > 0);
+        if !derived.is_of_route && KeyConflict::of(&reply).is_some() {
+            reply = Err(CallError::WorkerFailed(OTHER_CONTENT.into()));
+        }
+        if !call.is_repeatable()
+            && self.lost_runs == 0
+            && reply.as_ref().is_err_and(|err| !err.maybe_changed())
+        {
+            changes::make_unrepeatable();
+        }
+        reply
     }
 
     async fn send_keyed(&mut self, call: &Call<'_>, keyed: Keyed, deadline: Deadline) -> Reply {
@@ -326,6 +354,7 @@ fn send_session_request(router: &Router, partition: PartitionId, request: &Sessi
         options,
         position: None,
         key_details: None,
+        digest: None,
         number: None,
     };
     drop(router.send_attempt(&call, None, Deadline::after(options.within)));

@@ -9,13 +9,16 @@ use tokio::time::Instant;
 use tumen_core::entities::messages::requests::{Posted, SEND};
 use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::entities::split_id;
+use tumen_core::ids::GroupId;
 use tumen_core::partitions::content::Digest;
-use tumen_core::partitions::identity::{Fingerprint, KeyDigest, LogPosition};
+use tumen_core::partitions::identity::{Fingerprint, LogPosition};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::{KeyNote, owner_of, sent_kind};
+use tumen_core::table::attempts::DerivedCall;
 
 use super::{Call, CallOptions, Router, Target};
-use crate::call_chain::nested;
+use crate::call_chain::nested::{self, DerivedKey};
+use crate::calls::worker::DuplicateHandling;
 use crate::codec;
 
 /// A message for a call with an idempotency key.
@@ -73,7 +76,37 @@ impl Router {
             options,
             position,
             key_details: Some(&details),
+            digest: None,
             number: None,
+        })
+        .await
+    }
+
+    /// Returns true if a call of this type may get a derived key now, so that it needs [`Self::call_nested`].
+    #[inline]
+    pub fn may_derive_key(&self, message: MessageId) -> bool {
+        nested::is_in_scope()
+            && (self.shared.kinds.of(GroupId::Users).known_handling(message))
+                .is_none_or(|handling| handling == DuplicateHandling::AppliedOnce)
+    }
+
+    /// Like [`Self::call_target`], for a call that may get a derived key. A retry is then recognised by `digest`, and not only
+    /// by its bytes.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn call_nested(
+        &self,
+        target: Target<'_>,
+        message: MessageId,
+        body: Bytes,
+        digest: Digest,
+        options: CallOptions,
+        position: Option<&Mutex<LogPosition>>,
+    ) -> Reply {
+        self.execute(Call {
+            digest: Some(&digest),
+            ..self.new_call(target, message, body, options, position)
         })
         .await
     }
@@ -105,7 +138,7 @@ impl Router {
     }
 
     /// Returns the key of a nested call, and what is sent with it.
-    pub(super) fn derive_key(&self, call: &Call<'_>) -> Option<(KeyDigest, KeyDetails)> {
+    pub(super) fn derive_key(&self, call: &Call<'_>) -> Option<(DerivedKey, KeyDetails)> {
         let cluster = self.shared.routes.table().deriving_cluster().filter(|_| self.is_nested(call))?;
         // Not every node knows the kind of a worker, but the method implies it.
         let is_for_entity = matches!(call.message, CALL | SEND);
@@ -122,11 +155,16 @@ impl Router {
             _ => owner_of(&kind, key),
         };
         let partition = self.shared.routes.partition_of(&call.target)?;
-        let (derived, lifetime) =
-            nested::next_key(cluster, partition, u128::from(owner) << 64 | u128::from(method.0))?;
+        let receiver = u128::from(owner) << 64 | u128::from(method.0);
+        let may_store = self.shared.routes.table().stores_attempts();
+        let describe = |derived| DerivedCall::new(derived, partition.index, method, key);
+        let derived = nested::begin_call(cluster, receiver, may_store, describe)?;
 
-        let note = KeyNote::new(&kind, key, Digest::of_bytes(&call.body));
-        Some((derived, KeyDetails { note, fingerprint: Fingerprint::of(call.message, &call.body), lifetime }))
+        let digest = call.digest.cloned().unwrap_or_else(|| Digest::of_bytes(&call.body));
+        let note = KeyNote::new(&kind, key, digest);
+        let fingerprint = Fingerprint::of(call.message, &call.body);
+        let lifetime = derived.lifetime;
+        Some((derived, KeyDetails { note, fingerprint, lifetime }))
     }
 }
 

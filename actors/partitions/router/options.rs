@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use sha2::{Digest, Sha256};
 use tumen_core::partitions::identity::{KeyDigest, KeyLenError};
 
 use crate::call_chain;
@@ -66,8 +65,5 @@ impl IdempotencyKey {
 /// Scopes an idempotency key to the current client's identity. A stored reply is returned without running the handler,
 /// which is what would check the identity.
 pub fn key_of_client(key: IdempotencyKey) -> IdempotencyKey {
-    let Some(identity) = call_chain::identity() else { return key };
-    // Use a cryptographic hash, because users may choose both their name and the key.
-    let hash = Sha256::new().chain_update(key.0).chain_update(identity.as_bytes()).finalize();
-    IdempotencyKey(std::array::from_fn(|at| hash[at]))
+    IdempotencyKey(call_chain::scoped_to_client(key.0))
 }

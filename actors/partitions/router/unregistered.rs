@@ -70,6 +70,7 @@ impl Router {
                 options: CallOptions { idempotency_key: None, ..options },
                 position: None,
                 key_details: None,
+                digest: None,
                 number: None,
             };
             let description: Description = match self.execute(call).await {

@@ -314,15 +314,11 @@ impl WorkerLog {
         self.services.driver.drive(&self.replica, act)
     }
 
-    /// Carries out a restore's command for idempotency keys, and responds to it like a write.
+    /// Carries out a command for idempotency keys, and responds to it like a write.
     pub(crate) fn change_keys(&self, order: &KeyOrder, delivery: Delivery) {
         let now = self.services.local.now();
-        let changed =
-            self.lock(now).serving().and_then(|primary| primary.change_keys(now, &self.fence, order));
-        self.finish_reads(vec![PendingReply {
-            delivery,
-            reply: changed.map(|has_more| codec::encode(&has_more)),
-        }]);
+        let reply = self.lock(now).serving().and_then(|primary| primary.change_keys(now, &self.fence, order));
+        self.finish_reads(vec![PendingReply { delivery, reply }]);
         self.flush();
     }
 

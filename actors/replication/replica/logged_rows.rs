@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, LogEntry};
@@ -93,7 +94,7 @@ impl LoggedRows {
         entries_with(&rows)
     }
 
-    /// Returns the entries that delete the keys of these owners.
+    /// Returns the entries that [roll back](key_rows::roll_back) the keys of these owners.
     pub(super) fn forgetting(&mut self, owners: &[u64]) -> Vec<LogEntry> {
         let table = self.overlay.table();
         let by_owner = self.by_owner.get_or_insert_with(|| {
@@ -106,7 +107,7 @@ impl LoggedRows {
             by_owner
         });
         let rows = owners.iter().filter_map(|owner| by_owner.get(owner)).flatten();
-        entries_with(&rows.map(deletion_of).collect::<Vec<_>>())
+        entries_with(&rows.map(key_rows::roll_back).map(Payload::Runtime).collect::<Vec<_>>())
     }
 
     /// Returns the entries that delete these keys.
@@ -116,6 +117,26 @@ impl LoggedRows {
             digests.iter().filter_map(|digest| reader.runtime_row(&key_rows::row_key(KeyDigest(*digest))));
         let released = rows.filter(|row| !only_unchanged || key_rows::is_unchanged(row));
         entries_with(&released.map(deletion_of).collect::<Vec<_>>())
+    }
+
+    /// Returns those of these keys whose calls have had an effect, each with its encoded failed attempts.
+    pub(super) fn effective(&self, digests: &[u128]) -> Vec<(u128, Bytes)> {
+        let reader = self.table().read();
+        let find = |digest: &u128| {
+            let row = reader.runtime_row(&key_rows::row_key(KeyDigest(*digest)))?;
+            Some((*digest, key_rows::attempts_if_effective(row)?.encode()))
+        };
+        digests.iter().filter_map(find).collect()
+    }
+
+    /// Returns the entries with which these keys stay until they are released.
+    pub(super) fn keeping(&self, keys: &[(u128, Bytes)]) -> Vec<LogEntry> {
+        let reader = self.table().read();
+        let rows =
+            keys.iter().filter_map(|(digest, _)| reader.runtime_row(&key_rows::row_key(KeyDigest(*digest))));
+        entries_with(
+            &rows.filter_map(key_rows::keep_until_released).map(Payload::Runtime).collect::<Vec<_>>(),
+        )
     }
 
     /// Returns the entries that store a backup's keys with their remaining lifetimes. The first entry has the position
@@ -200,7 +221,7 @@ pub(super) fn deletions_in(entry: &LogEntry) -> impl Iterator<Item = &EntityReco
     })
 }
 
-pub(super) fn deletion_of(row: &Row) -> Payload {
+fn deletion_of(row: &Row) -> Payload {
     Payload::Runtime(Row::deletion(row.key()))
 }
 

@@ -14,13 +14,13 @@ use tumen_core::ids::GroupId;
 use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
 use tumen_core::partitions::entry::{CHANGES_MAX, Changes, KindIndex, LogEntry};
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
+use tumen_core::partitions::identity::{Keyed, LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::replication::{
     Action, AppendError, Body, Config, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletion};
+use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletion, roll_back};
 use tumen_core::partitions::session::nested::is_lasting;
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
@@ -28,19 +28,19 @@ use tumen_core::table::{Payload, Row};
 use tumen_core::time::MonotonicTime;
 
 use super::entry_buffer::EntryBuffer;
-use super::logged_rows::{LoggedRows, deletion_of, deletions_in};
+use super::logged_rows::{LoggedRows, deletions_in};
 use super::pending_batch::PendingBatch;
 use super::uncommitted::UncommittedBytes;
 use super::{InMode, ReplicaActions};
 use crate::caller::changes::Outside;
 use crate::calls::delivery::{AttemptOutcome, Delivery, PendingReply};
 use crate::calls::state_machine::StateMachine;
-use crate::maintenance_timer;
 use crate::overload::queue_budget::QueueBudget;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::ReplicatedState;
 use crate::replication::phases::{PhaseProgress, Phases};
 use crate::table::Seen;
+use crate::{codec, maintenance_timer};
 
 /// The part of a replica that exists while it is primary.
 pub(crate) struct PrimaryState {
@@ -236,7 +236,7 @@ impl PrimaryState {
         }
 
         let Some(delivery) = delivery else { return Ok(()) };
-        let Delivery { identity: Some(identity), key_note, own_key, callers, .. } = delivery else {
+        let Delivery { identity: Some(identity), key_note, key_use, callers, .. } = delivery else {
             return Ok(());
         };
         let Some(sessions) = &self.sessions else { return Ok(()) };
@@ -249,13 +249,16 @@ impl PrimaryState {
                 let mut note = key_note.take().map(|note| *note);
                 if let Some(note) = &mut note {
                     note.set_lifetime(callers.key_lifetime());
-                    *own_key = Some(Box::new(note.own_key(keyed.key)));
                 }
+                let sent = keyed.key;
                 let checked = self.open_requests.check_keyed(sessions, &keys, commit_index, *keyed, note);
                 let verdict;
                 (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
                 if verdict == RequestVerdict::Overloaded && has_note {
                     return Err(AttemptOutcome::Final(RejectReason::KeysFull.error(KEYS_FULL)));
+                }
+                if verdict == RequestVerdict::Run {
+                    *key_use = self.open_requests.take_key_use(keyed, sent);
                 }
                 verdict
             }
@@ -300,8 +303,10 @@ impl PrimaryState {
             self.open_requests.set_unchanged(keyed);
         }
 
+        let allows_retry =
+            delivery.is_rejected || delivery.key_use.as_ref().is_some_and(|it| it.allows_retry);
         let is_logged = match (&identity, &self.sessions) {
-            _ if delivery.is_rejected && may_run_again => false,
+            _ if allows_retry && may_run_again => false,
             // tumen retries the work that has made this call, which must not get the same failure for days.
             _ if may_be_released && reply.is_err() && !is_rejection => false,
             // Always log a batched cast. A retry would otherwise run again on the next primary, after the later casts
@@ -310,6 +315,16 @@ impl PrimaryState {
             (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),
             _ => changed,
         };
+
+        if let (Some(RequestIdentity::Keyed(keyed)), Some(key_use)) = (&identity, &delivery.key_use) {
+            self.open_requests.set_key_use(keyed, key_use, !is_logged);
+            if !is_logged
+                && !key_use.attempts.is_empty()
+                && let Err(err) = self.append_open_key(now, fence, keyed)
+            {
+                return Err(Box::new((delivery, err)));
+            }
+        }
 
         if is_logged {
             // Changes and reply share one entry, or a failover between them would let the retry run again (C1).
@@ -342,6 +357,16 @@ impl PrimaryState {
             self.held_replies.push(held_reply);
         }
         Ok(())
+    }
+
+    /// Logs the key of a running request with its failed attempts, and without a reply.
+    fn append_open_key(&mut self, now: MonotonicTime, fence: &Fence, keyed: &Keyed) -> Result<(), CallError> {
+        let (Some(time), Some(sessions)) = (self.key_time(now), &self.sessions) else { return Ok(()) };
+        let Some(row) = self.open_requests.key_row(sessions, time, LogPosition::ZERO, keyed, None) else {
+            return Ok(());
+        };
+        let entry = LogEntry::Rows { changes: Changes::default(), rows: [Payload::Runtime(row)].into() };
+        self.append(now, fence, entry).map(drop)
     }
 
     /// Abandons a request whose handler will never return.
@@ -554,13 +579,8 @@ impl PrimaryState {
         Some(clock.time())
     }
 
-    /// Logs a change to the idempotency keys. Returns whether the command has to be sent again.
-    pub(crate) fn change_keys(
-        &mut self,
-        now: MonotonicTime,
-        fence: &Fence,
-        order: &KeyOrder,
-    ) -> Result<bool, CallError> {
+    /// Logs a change to the idempotency keys. Most replies say whether the command has to be sent again.
+    pub(crate) fn change_keys(&mut self, now: MonotonicTime, fence: &Fence, order: &KeyOrder) -> Reply {
         self.key_time(now);
         let next = LogPosition::new(fence.epoch, self.log_end() + 1);
         if self.is_closed {
@@ -573,9 +593,14 @@ impl PrimaryState {
             KeyOrder::Forget(owners) => rows.forgetting(owners),
             KeyOrder::Release { keys, only_unchanged } => rows.releasing(keys, *only_unchanged),
             KeyOrder::Write(keys) => rows.restoring(keys, next, self.key_retention)?,
+            KeyOrder::Keep { keys, until_released } => {
+                let found = rows.effective(keys);
+                let entries = if *until_released { rows.keeping(&found) } else { Vec::new() };
+                return self.append_all(fence, entries).map(|()| codec::encode(&found));
+            }
         };
         let has_more = matches!(order, KeyOrder::Clear(_)) && !entries.is_empty();
-        self.append_all(fence, entries).map(|()| has_more)
+        self.append_all(fence, entries).map(|()| codec::encode(&has_more))
     }
 
     /// Logs a restore's changes together with its keys, so that no failover keeps only one of the two.
@@ -593,7 +618,7 @@ impl PrimaryState {
         }
         let rows = self.rows.as_mut().ok_or(CallError::NotReady)?;
 
-        let deleted: Vec<Payload> = deleted.iter().map(deletion_of).collect();
+        let deleted: Vec<Payload> = deleted.iter().map(roll_back).map(Payload::Runtime).collect();
         let written = rows.restoring(keys, next, self.key_retention)?;
         // The first row of each key counts, so a key of the backup stays.
         let mut seen = BTreeSet::new();

@@ -188,7 +188,8 @@ impl Found {
             id: if is_effect { effects::id_of(to) } else { message.id },
             sender: sender.to_owned(),
             receiver: receiver.to_owned(),
-            sent_message: DurableMessage { trace: "", cause: "", rejection, body, ..*message }.encode(),
+            sent_message: DurableMessage { trace: "", cause: "", rejection, body, attempts: &[], ..*message }
+                .encode(),
         })
     }
 

@@ -47,6 +47,7 @@ impl<'a> Cancellation<'a> {
             name,
             since,
             id: None,
+            attempts: &[],
             trace: "",
             rejection: "",
             cause: "",

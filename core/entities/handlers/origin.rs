@@ -11,8 +11,9 @@
 //!                                        └─▶ origin of the schedule "remind" that the handler sets ─▶ ..
 //! ```
 //!
-//! Each origin commits at most once in the history of a cluster, so no two effects share an id. A call is not stored, and has
-//! no origin: its ids are random.
+//! Each origin commits at most once in the history of a cluster, so no two effects share an id. The origin of a request with an
+//! idempotency key is that key and the time of its first use, which the restore of one entity keeps. Any other call has no
+//! origin: its ids are random.
 //!
 //! A reminder that a call has set is identified by its due time. One that stored work has set is due at another time when that
 //! work runs again, so its origin is stored. It is an item in a collection of the entity, which a version that doesn't know it
@@ -25,6 +26,7 @@
 use bytes::Buf;
 use twox_hash::XxHash3_128;
 
+use crate::partitions::identity::KeyDigest;
 use crate::table::CollectionId;
 use crate::table::entities::{EntityRecord, Reminder};
 use crate::{SortedMap, UnixMillis};
@@ -58,6 +60,11 @@ impl Origin {
     /// The origin of a message for this entity.
     pub fn of_durable_message(entity: &str, id: u128) -> Self {
         Self::of(&[b"letter", entity.as_bytes(), &id.to_le_bytes()])
+    }
+
+    /// The origin of a request with an idempotency key.
+    pub fn of_key(own_key: KeyDigest, first_use: UnixMillis) -> Self {
+        Self::of(&[b"key", &own_key.0.to_le_bytes(), &first_use.0.to_le_bytes()])
     }
 
     fn of(parts: &[&[u8]]) -> Self {

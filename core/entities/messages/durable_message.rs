@@ -8,6 +8,9 @@
 //!
 //! A message with an [id](DurableMessage::id) has format 2, and the id (u128) follows its body. 0.1.14 reads that
 //! form too, but stores format 1, and the id in a [row of its own](super::MessageLocation::id_key).
+//!
+//! A message with [failed attempts](DurableMessage::attempts) has format 3, which needs the cluster version 0.3.0. They and their
+//! length (u32) are between the body and the id.
 
 use bytes::{Buf, Bytes};
 
@@ -20,6 +23,7 @@ use crate::trace_context::TraceContext;
 
 const FORMAT: u8 = 1;
 const FORMAT_WITH_ID: u8 = 2;
+const FORMAT_WITH_ATTEMPTS: u8 = 3;
 /// Length of an id, in bytes.
 const ID_LEN: usize = 16;
 /// Length of format, type and time, in bytes.
@@ -53,6 +57,8 @@ pub struct DurableMessage<'a> {
     /// also the [origin](crate::entities::handlers::origin) of its handler. `None` for an effect, whose receiver has
     /// the id, or if an older version has sent or stored the message.
     pub id: Option<u128>,
+    /// Its encoded [`FailedAttempts`](crate::table::attempts::FailedAttempts). Only a message with an id has them.
+    pub attempts: &'a [u8],
 }
 
 impl<'a> DurableMessage<'a> {
@@ -62,7 +68,12 @@ impl<'a> DurableMessage<'a> {
             .map(|text| &text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
         let len = HEAD_LEN + texts.iter().map(|text| 2 + text.len()).sum::<usize>() + self.body.len();
         let mut bytes = Vec::with_capacity(len + self.id.map_or(0, |_| ID_LEN));
-        bytes.push(if self.id.is_some() { FORMAT_WITH_ID } else { FORMAT });
+        let format = match (self.id, self.attempts) {
+            (None, _) => FORMAT,
+            (Some(_), []) => FORMAT_WITH_ID,
+            (Some(_), _) => FORMAT_WITH_ATTEMPTS,
+        };
+        bytes.push(format);
         bytes.extend(self.message.0.to_le_bytes());
         bytes.extend(self.since.0.to_le_bytes());
         for text in texts {
@@ -70,6 +81,10 @@ impl<'a> DurableMessage<'a> {
             bytes.extend_from_slice(text.as_bytes());
         }
         bytes.extend_from_slice(self.body);
+        if format == FORMAT_WITH_ATTEMPTS {
+            bytes.extend_from_slice(self.attempts);
+            bytes.extend((self.attempts.len() as u32).to_le_bytes());
+        }
         if let Some(id) = self.id {
             bytes.extend(id.to_le_bytes());
         }
@@ -80,11 +95,17 @@ impl<'a> DurableMessage<'a> {
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (mut rest, id) = match bytes.split_first()? {
             (&FORMAT, rest) => (rest, None),
-            (&FORMAT_WITH_ID, rest) => {
+            (&FORMAT_WITH_ID | &FORMAT_WITH_ATTEMPTS, rest) => {
                 rest.split_last_chunk().map(|(rest, id)| (rest, Some(u128::from_le_bytes(*id))))?
             }
             _ => return None,
         };
+        let mut attempts = &[][..];
+        if bytes[0] == FORMAT_WITH_ATTEMPTS {
+            let (start, len) = rest.split_last_chunk()?;
+            (rest, attempts) = start.split_at(start.len().checked_sub(u32::from_le_bytes(*len) as usize)?);
+        }
+
         let message = MessageId(rest.try_get_u64_le().ok()?);
         let since = UnixMillis(rest.try_get_u64_le().ok()?);
         let mut text = || {
@@ -98,20 +119,33 @@ impl<'a> DurableMessage<'a> {
         let rejection = text()?;
         let cause = text()?;
         let has_ids = split_id(to).is_some() && (from.is_empty() || split_id(from).is_some());
-        has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest, id })
+        has_ids.then_some(Self {
+            to,
+            from,
+            message,
+            name,
+            since,
+            trace,
+            rejection,
+            cause,
+            body: rest,
+            id,
+            attempts,
+        })
     }
 
-    /// Returns an encoded message without its id.
+    /// Returns an encoded message without its id and its failed attempts.
     pub fn without_id(bytes: Bytes) -> Bytes {
-        match Self::id_in(&bytes) {
-            Some(_) => [&[FORMAT], &bytes[1..bytes.len() - ID_LEN]].concat().into(),
-            None => bytes,
+        match DurableMessage::decode(&bytes) {
+            Some(message) if message.id.is_some() => DurableMessage { id: None, ..message }.encode(),
+            _ => bytes,
         }
     }
 
     /// The id of an encoded message, as its row has it.
     pub fn id_in(bytes: &[u8]) -> Option<&[u8; ID_LEN]> {
-        bytes.strip_prefix(&[FORMAT_WITH_ID])?.last_chunk()
+        let [FORMAT_WITH_ID | FORMAT_WITH_ATTEMPTS, rest @ ..] = bytes else { return None };
+        rest.last_chunk()
     }
 
     /// Gives a message of the format 1 the id from its row.
@@ -159,7 +193,14 @@ impl<'a> DurableMessage<'a> {
     pub fn returned(&self, now: UnixMillis, reason: &'a str) -> Option<Self> {
         let rejection = if reason.is_empty() { "rejected" } else { reason };
         let can_return = !self.from.is_empty() && !self.is_returned();
-        can_return.then_some(Self { to: self.from, from: self.to, since: now, rejection, ..*self })
+        can_return.then_some(Self {
+            to: self.from,
+            from: self.to,
+            since: now,
+            rejection,
+            attempts: &[],
+            ..*self
+        })
     }
 
     /// Writes a span for [`Self::trace`].

@@ -232,7 +232,8 @@ pub struct Moves {
     pub removed: SmallVec<(MessageLocation, Number), 1>,
     /// Messages that enter a location, fewer than 65,536. They get their numbers in this order.
     pub added: Vec<(MessageLocation, Bytes)>,
-    /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried.
+    /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried. A
+    /// message in an inbox is rewritten with its failed attempts.
     pub rewritten: Vec<(MessageLocation, Number, Bytes)>,
     /// The marks that change.
     pub marks: Marks,

@@ -38,6 +38,9 @@ pub const LIST_DELAYED: MessageId = MessageId(0x656e_7469_7479_0060);
 pub const DROP_DELAYED: MessageId = MessageId(0x656e_7469_7479_0061);
 /// A [`Search`]. The reply is a list of [`Listed`] effects without their bodies, each with `true` if it runs.
 pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
+/// The type of the dead letter that stands for a paused schedule. Its id is that of the run's failed attempts. In an inbox, it
+/// resumes the schedule with its own failed attempts, or after that run if it has none.
+pub const RESUME_SCHEDULE: MessageId = MessageId(0x656e_7469_7479_00c0);
 
 /// Messages from one partition for another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -175,6 +178,8 @@ pub enum MessageCommand {
     Skip,
     /// Deletes a dead letter.
     Discard,
+    /// Retries a dead letter whose calls an operator has undone, so they run again. It needs the cluster version 0.3.0.
+    RetryAfresh,
 }
 
 /// One step of a consistent snapshot: copies of all partitions that agree about every message.

@@ -16,6 +16,7 @@ const fn sent_message<'a>(to: &'a str, body: &'a [u8]) -> DurableMessage<'a> {
         name: "Pay",
         since,
         id: None,
+        attempts: &[],
         trace: "",
         rejection: "",
         cause: "",

@@ -5,6 +5,8 @@
 //!  `m` · "time"               time (u64)
 //! ```
 //!
+//! From the cluster version 0.3.0 on, the 1 may be a 2. The key's [`KeyHistory`] then follows the note, as tagged fields.
+//!
 //! One more byte follows the reply of a call that deleted its entity, and [tagged fields](crate::fields) follow the empty reply
 //! to a sent message. A node that doesn't know them ignores them.
 //!
@@ -16,16 +18,17 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::erasure::REPLY_ERASED;
-use super::keys::{FirstUse, KeyNote, derived_key};
+use super::keys::{FirstUse, KeyHistory, KeyNote, derived_key};
 use super::stored_reply::StoredReply;
 use super::{RecordedResult, RequestVerdict};
-use crate::fields::{self, Field, Unknown};
+use crate::fields::{self, Field, FieldError, Unknown};
 use crate::partitions::entry::encoding::{put_position, put_reply, read_position, read_reply};
 use crate::partitions::failure::{Cause, Failure};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition};
 use crate::partitions::request::{CallError, Reply};
 use crate::table::Row;
-use crate::time::MonotonicTime;
+use crate::table::attempts::FailedAttempts;
+use crate::time::{MonotonicTime, UnixMillis};
 
 const KEY: u8 = b'y';
 /// Tag of the id of the message that the key's request has stored. Tag 1 would be mistaken for the byte that marks a
@@ -36,6 +39,15 @@ const DATED_FORWARD: u64 = 1 << 63;
 /// Set in the time of a [lasting key](super::nested) whose call has changed nothing.
 const UNCHANGED: u64 = 1 << 62;
 const MARKS: u64 = DATED_FORWARD | UNCHANGED;
+/// The time of a key that stays until it is released.
+const KEPT_TIME: u64 = DATED_FORWARD | 1 << 61;
+/// Precedes a note.
+const WITH_NOTE: u8 = 1;
+/// Precedes a note and a history.
+const WITH_HISTORY: u8 = 2;
+const FIRST_USE: Field = Field::optional(1);
+const ATTEMPTS: Field = Field::optional(2);
+const IS_KEPT: Field = Field::optional(3);
 /// Length of the time in a row.
 const TIME_LEN: usize = 8;
 /// Length of the time and the fingerprint in a row.
@@ -57,6 +69,8 @@ pub trait KeyRows {
 
 /// The record of one key.
 pub(super) struct KeyRow {
+    /// See [`is_unchanged`].
+    is_unchanged: bool,
     fingerprint: Fingerprint,
     note: Option<KeyNote>,
     result: RecordedResult,
@@ -74,8 +88,7 @@ impl KeyRow {
         let mut value = BytesMut::with_capacity(128);
         value.put_u64_le(time);
         value.put_u64_le(keyed.fingerprint.0);
-        value.put_u8(note.is_some().into());
-        note.iter().for_each(|note| note.encode_into(&mut value));
+        put_note(note, &mut value);
         if let Some(reply) = reply {
             put_position(&mut value, at);
             put_reply(&mut value, reply);
@@ -90,21 +103,47 @@ impl KeyRow {
     /// Finds the record of a key. A row that can't be read leaves its request in doubt.
     pub(super) fn find(rows: &impl KeyRows, key: KeyDigest) -> Option<Self> {
         let row = rows.get(&row_key(key))?;
-        let in_doubt = Self { fingerprint: Fingerprint(0), note: None, result: RecordedResult::InDoubt };
+        let in_doubt = Self {
+            is_unchanged: false,
+            fingerprint: Fingerprint(0),
+            note: None,
+            result: RecordedResult::InDoubt,
+        };
         Some(Self::decode(Bytes::copy_from_slice(row.value())).unwrap_or(in_doubt))
     }
 
     fn decode(mut value: Bytes) -> Option<Self> {
-        let _time = value.try_get_u64_le().ok()?;
+        let is_unchanged = value.try_get_u64_le().ok()? & UNCHANGED != 0;
         let fingerprint = Fingerprint(value.try_get_u64_le().ok()?);
-        let note = if value.try_get_u8().ok()? == 0 { None } else { Some(KeyNote::decode(&mut value)?) };
+        let note = take_note(&mut value).ok()?;
         let result = if value.is_empty() {
             RecordedResult::InDoubt
         } else {
             let at = read_position(&mut value).ok()?;
             RecordedResult::Replied { at, reply: StoredReply::copy_of(&read_reply(&mut value).ok()?) }
         };
-        Some(Self { fingerprint, note, result })
+        Some(Self { is_unchanged, fingerprint, note, result })
+    }
+
+    /// The failed attempts of its request, if the key is open.
+    fn attempts(&self) -> Option<&FailedAttempts> {
+        self.note.as_ref()?.history.attempts.as_ref()
+    }
+
+    fn has_effect(&self) -> bool {
+        !self.is_unchanged && self.attempts().is_none_or(|attempts| !attempts.calls.is_empty())
+    }
+
+    /// Returns whether a request with other content may take over this key of its owner, because the first one has had no effect.
+    pub(super) fn yields_to(&self, request: &Keyed, note: &KeyNote) -> bool {
+        let is_other = |own: &KeyNote| own.owner == note.owner && !own.has_content_of(note);
+        !self.has_effect()
+            && self.fingerprint != request.fingerprint
+            && self.note.as_ref().is_some_and(is_other)
+    }
+
+    pub(super) fn into_history(self) -> KeyHistory {
+        self.note.map(|note| note.history).unwrap_or_default()
     }
 
     pub(super) fn first_use(self) -> FirstUse {
@@ -115,12 +154,100 @@ impl KeyRow {
     }
 
     pub(super) fn verdict(&self, keyed: &Keyed, commit_position: LogPosition) -> RequestVerdict {
-        if self.fingerprint == keyed.fingerprint {
-            self.result.verdict(commit_position)
-        } else {
+        if self.fingerprint != keyed.fingerprint {
             RequestVerdict::KeyReused
+        } else if self.attempts().is_some() {
+            RequestVerdict::Run
+        } else {
+            self.result.verdict(commit_position)
         }
     }
+}
+
+fn put_note(note: Option<&KeyNote>, into: &mut BytesMut) {
+    let Some(note) = note else { return into.put_u8(0) };
+    let has_history = note.history != KeyHistory::default();
+    into.put_u8(if has_history { WITH_HISTORY } else { WITH_NOTE });
+    note.encode_into(into);
+    if !has_history {
+        return;
+    }
+
+    let KeyHistory { first_use, attempts, is_kept } = &note.history;
+    if let Some(time) = first_use {
+        FIRST_USE.put_number(time.0, into);
+    }
+    if let Some(attempts) = attempts {
+        ATTEMPTS.put(&attempts.encode(), into);
+    }
+    if *is_kept {
+        IS_KEPT.put(&[], into);
+    }
+    Unknown::NONE.end_list(into);
+}
+
+/// Takes what [`put_note`] wrote from the front of `bytes`.
+fn take_note(bytes: &mut Bytes) -> Result<Option<KeyNote>, FieldError> {
+    let form = bytes.try_get_u8().map_err(|_| FieldError::Malformed)?;
+    if form == 0 {
+        return Ok(None);
+    }
+
+    let mut note = KeyNote::decode(bytes).ok_or(FieldError::Malformed)?;
+    if form == WITH_HISTORY {
+        let mut rest = &bytes[..];
+        let ([first_use, attempts, is_kept], _) = fields::read(&mut rest, [FIRST_USE, ATTEMPTS, IS_KEPT])?;
+        note.history = KeyHistory {
+            first_use: first_use.map(fields::number).transpose()?.map(UnixMillis),
+            attempts: attempts.map(FailedAttempts::decode),
+            is_kept: is_kept.is_some(),
+        };
+        bytes.advance(bytes.len() - rest.len());
+    }
+    Ok(Some(note))
+}
+
+/// Returns the note in a row, and the bytes that follow it.
+fn split_at_note(row: &Row) -> Option<(KeyNote, Bytes)> {
+    let mut rest = Bytes::copy_from_slice(row.value().get(NOTE_AT..)?);
+    Some((take_note(&mut rest).ok()??, rest))
+}
+
+/// Returns a row with another note. `start` has its time and its fingerprint.
+fn join_at_note(row: &Row, start: &[u8], note: &KeyNote, rest: &[u8]) -> Row {
+    let mut encoded = BytesMut::new();
+    put_note(Some(note), &mut encoded);
+    Row::put(row.key(), &[start, &encoded, rest])
+}
+
+/// Returns the failed attempts in the row of a lasting key, unless its call has had no effect.
+pub fn attempts_if_effective(row: &Row) -> Option<FailedAttempts> {
+    match KeyRow::decode(Bytes::copy_from_slice(row.value())) {
+        Some(key) if !key.has_effect() => None,
+        key => Some(key.and_then(|key| key.into_history().attempts).unwrap_or_default()),
+    }
+}
+
+/// Returns the row with which a key stays until it is released, unless this row does that.
+pub fn keep_until_released(row: &Row) -> Option<Row> {
+    let (mut note, rest) = split_at_note(row).filter(|(note, _)| !note.history.is_kept)?;
+    note.history.is_kept = true;
+    let start = [&KEPT_TIME.to_le_bytes(), &row.value()[TIME_LEN..NOTE_AT]].concat();
+    Some(join_at_note(row, &start, &note, &rest))
+}
+
+/// Returns the row that lets a key's request run again after a restore. It keeps the time of the key's first use, if it has one.
+pub fn roll_back(row: &Row) -> Row {
+    let Some((mut note, _)) = split_at_note(row).filter(|(note, _)| note.history.first_use.is_some()) else {
+        return Row::deletion(row.key());
+    };
+    note.history.attempts.get_or_insert_default();
+    join_at_note(row, &row.value()[..NOTE_AT], &note, &[])
+}
+
+/// Returns whether this is the row of an [open](KeyHistory::attempts) key.
+pub fn is_open(row: &Row) -> bool {
+    split_at_note(row).is_some_and(|(note, _)| note.history.attempts.is_some())
 }
 
 /// The reply in the row of an idempotency key, if it may contain users' data.
@@ -143,8 +270,7 @@ impl<'a> ErasableReply<'a> {
     pub fn of(row: &'a Row) -> Option<Self> {
         time_of_key(row)?;
         let mut value = Bytes::from_owner(row.clone()).slice_ref(row.value().get(NOTE_AT..)?);
-        let owner =
-            if value.try_get_u8().ok()? == 0 { None } else { Some(KeyNote::decode(&mut value)?.owner) };
+        let owner = take_note(&mut value).ok()?.map(|note| note.owner);
         let at = read_position(&mut value).ok()?;
 
         let start = row.value().len() - value.len();
@@ -194,8 +320,8 @@ impl CopiedKey {
 
     /// Identity of the message that its request has stored, if it records one.
     pub fn message(&self) -> Option<u128> {
-        let mut rest = Bytes::copy_from_slice(self.record.get(NOTE_AT - TIME_LEN..)?.strip_prefix(&[1])?);
-        KeyNote::decode(&mut rest)?;
+        let mut rest = Bytes::copy_from_slice(self.record.get(NOTE_AT - TIME_LEN..)?);
+        take_note(&mut rest).ok()??;
         read_position(&mut rest).ok()?;
         drop(read_reply(&mut rest).ok()?);
         let ([id], _) = fields::read(&mut &rest[..], [MESSAGE]).ok()?;
@@ -210,12 +336,10 @@ impl CopiedKey {
     pub fn to_row(&self, now: u64, at: LogPosition, owner_of: impl Fn(&[u8]) -> Option<u64>) -> Option<Row> {
         let mut rest = self.record.clone();
         rest.try_get_u64_le().ok()?;
-        if rest.try_get_u8().ok()? != 0 {
-            KeyNote::decode(&mut rest)?;
-        }
+        let is_kept = take_note(&mut rest).ok()?.is_some_and(|note| note.history.is_kept);
 
         let mut value = BytesMut::with_capacity(TIME_LEN + self.record.len());
-        value.put_u64_le(now.saturating_sub(self.age_ms));
+        value.put_u64_le(if is_kept { KEPT_TIME } else { now.saturating_sub(self.age_ms) });
         value.put_slice(&self.record[..self.record.len() - rest.len()]);
         if !rest.is_empty() {
             // A retry waits until the stored position is committed, which may never happen to a position from another
@@ -247,7 +371,8 @@ pub fn message_of_row(row: &Row) -> Option<u128> {
 }
 
 fn owner_in(note: &[u8]) -> Option<u64> {
-    note.strip_prefix(&[1])?.try_get_u64_le().ok()
+    let [WITH_NOTE | WITH_HISTORY, note @ ..] = note else { return None };
+    note.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Returns whether this is the row of one of this owner's keys, without decoding it.

@@ -18,12 +18,14 @@ use std::time::Duration;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
+use crate::UnixMillis;
 use crate::migrations::is_former_rejection;
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, LogEntry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
 use crate::partitions::reject_reason::{RejectReason, UNDECIDED};
 use crate::partitions::request::{CallError, Reply};
+use crate::table::attempts::FailedAttempts;
 use crate::wire::stable_hash;
 
 /// Fingerprint of every note. The value is arbitrary, but must never change.
@@ -45,6 +47,34 @@ pub struct KeyNote {
     pub(super) lifetime: Option<Duration>,
     /// True if the key is lasting, and its request has changed nothing. Only the primary sets it.
     pub(super) is_unchanged: bool,
+    /// It is stored in the key's row, and not sent.
+    pub(super) history: KeyHistory,
+}
+
+/// What the row of a key records about earlier runs of its request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyHistory {
+    /// When the key was first used, if the ids of the request's effects are derived from that.
+    pub first_use: Option<UnixMillis>,
+    /// Set if the key is *open*: it has no reply, so its request runs again.
+    pub attempts: Option<FailedAttempts>,
+    /// True if the key stays until it is released.
+    pub(super) is_kept: bool,
+}
+
+/// The use of a key by a running request. The request's handler changes it, and the primary stores it.
+#[derive(Debug)]
+pub struct KeyUse {
+    /// See [`KeyNote::own_key`].
+    pub own_key: KeyDigest,
+    /// See [`KeyHistory::first_use`].
+    pub first_use: Option<UnixMillis>,
+    /// The failed attempts of the request, and finally this one too.
+    pub attempts: FailedAttempts,
+    /// See [`Attempt::allows_retry`](super::attempts::Attempt::allows_retry).
+    pub allows_retry: bool,
+    /// Id of the message that the request stores, so that a restore can keep the key while that message waits.
+    pub message: Option<u128>,
 }
 
 /// Returns the kind under which the messages that are sent to a kind of entity own their keys. It differs from that of calls,
@@ -74,6 +104,7 @@ impl KeyNote {
             message: None,
             lifetime: None,
             is_unchanged: false,
+            history: KeyHistory::default(),
         }
     }
 
@@ -94,9 +125,9 @@ impl KeyNote {
             Some(if self.owner == called { owner_of(&sent_kind(kind), key.as_bytes()) } else { called });
     }
 
-    /// Records the message that the request stores, so that a restore can keep the key while that message waits.
-    pub const fn protect_message(&mut self, id: u128) {
-        self.message = Some(id);
+    /// Returns whether both notes belong to requests with the same content.
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        self.digest.matches(&other.digest)
     }
 
     fn encode(&self) -> BytesMut {
@@ -118,6 +149,7 @@ impl KeyNote {
             message: None,
             lifetime: None,
             is_unchanged: false,
+            history: KeyHistory::default(),
         })
     }
 
@@ -157,7 +189,7 @@ impl KeyNote {
 
         match first {
             FirstUse::Noted(fingerprint, note)
-                if fingerprint == request.fingerprint || note.digest.matches(&self.digest) =>
+                if fingerprint == request.fingerprint || note.has_content_of(self) =>
             {
                 Ok(Keyed { key, fingerprint })
             }
@@ -171,6 +203,7 @@ impl KeyNote {
 }
 
 /// The request that used a key first.
+#[expect(clippy::large_enum_variant, reason = "it is never stored, and a box would cost an allocation")]
 pub(super) enum FirstUse {
     Noted(Fingerprint, KeyNote),
     /// The key is from before there were notes.

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::key_rows::{self, KeyRow, KeyRows};
-use super::keys::{FirstUse, KeyConflict, KeyNote};
+use super::keys::{FirstUse, KeyConflict, KeyHistory, KeyNote, KeyUse};
 use super::resting::RESTING_SHARE;
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
 use crate::partitions::entry::{EXPIRED_MAX, Expiry, LogEntry};
@@ -173,15 +173,18 @@ impl OpenRequests {
         request: Keyed,
         note: Option<KeyNote>,
     ) -> Result<(Keyed, RequestVerdict), KeyConflict> {
-        let stored_use =
-            |key| KeyRow::find(rows, key).map(KeyRow::first_use).or_else(|| sessions.first_use(key));
+        let yields = |row: &KeyRow| note.as_ref().is_some_and(|note| row.yields_to(&request, note));
+        let find = |key| KeyRow::find(rows, key).filter(|row| !yields(row));
+        let stored_use = |key| find(key).map(KeyRow::first_use).or_else(|| sessions.first_use(key));
         let keyed = match &note {
             Some(note) => note.identify(request, |key| self.first_use(key).or_else(|| stored_use(key)))?,
             None => request,
         };
 
         let identity = RequestIdentity::Keyed(keyed);
-        let verdict = self.running_verdict(&keyed).unwrap_or_else(|| match KeyRow::find(rows, keyed.key) {
+        let row = KeyRow::find(rows, keyed.key);
+        let verdict = self.running_verdict(&keyed).unwrap_or_else(|| match &row {
+            Some(row) if yields(row) => RequestVerdict::Run,
             Some(row) => row.verdict(&keyed, commit_position),
             None if sessions.keys.contains_key(&keyed.key) => {
                 sessions.check(&self.limits, commit_position, &identity)
@@ -192,9 +195,37 @@ impl OpenRequests {
 
         if verdict == RequestVerdict::Run {
             self.running.push(identity);
-            self.running_notes.extend(note.map(|note| (keyed.key, (keyed, note))));
+            if let Some(mut note) = note {
+                note.history = row.map(KeyRow::into_history).unwrap_or_default();
+                self.running_notes.insert(keyed.key, (keyed, note));
+            }
         }
         Ok((keyed, verdict))
+    }
+
+    /// Passes the history of its key to a request that has just begun to run. `sent` is the key as its client has sent it.
+    pub fn take_key_use(&mut self, keyed: &Keyed, sent: KeyDigest) -> Option<Box<KeyUse>> {
+        let (_, note) = self.running_notes.get_mut(&keyed.key)?;
+        let KeyHistory { first_use, attempts, .. } = std::mem::take(&mut note.history);
+        let attempts = attempts.unwrap_or_default();
+        Some(Box::new(KeyUse {
+            own_key: note.own_key(sent),
+            first_use,
+            attempts,
+            allows_retry: false,
+            message: None,
+        }))
+    }
+
+    /// Takes over what the row of a running request has to record. `is_open` is true if its reply isn't stored.
+    pub fn set_key_use(&mut self, keyed: &Keyed, key_use: &KeyUse, is_open: bool) {
+        let Some((_, note)) = self.running_notes.get_mut(&keyed.key) else { return };
+        note.message = key_use.message;
+        note.history.first_use = key_use.first_use;
+        if is_open {
+            note.history.attempts = Some(key_use.attempts.clone());
+            note.is_unchanged = false;
+        }
     }
 
     /// The decision about a request whose key is in use by a running request.

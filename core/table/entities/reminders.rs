@@ -19,6 +19,7 @@ pub use self::plan::{Calendar, Cron, ReminderRule};
 use self::plan::{Plan, ReminderTimes};
 use self::sent::SentReminder;
 use crate::schedules::{Progress, SKEW_MAX_MS};
+use crate::table::attempts::FailedAttempts;
 use crate::time::UnixMillis;
 
 /// Maximum number of reminders that one entity can have.
@@ -54,6 +55,11 @@ impl Reminder {
     /// The time that identifies its next run. It stays the same through the retries of that run.
     pub fn run_time(&self) -> UnixMillis {
         self.plan.as_ref().map_or_else(|| self.regular_time(), |plan| UnixMillis(plan.progress.due_ms()))
+    }
+
+    /// The failed attempts of its next run, if they have left anything. The reminder is paused if they have diverged.
+    pub fn attempts(&self) -> Option<&FailedAttempts> {
+        Some(&self.plan.as_ref()?.attempts).filter(|attempts| !attempts.is_empty())
     }
 
     /// Returns whether both have the same name, and fire at the same times from now on.
@@ -188,8 +194,14 @@ impl Reminders {
             && let Some(reminder) = self.take(name)
         {
             let due = UnixMillis(progress.ready_at(&times));
-            let plan =
-                Plan { changed_at: now, lateness_max_ms: times.lateness_max_ms, progress, cron: rule.cron };
+            let attempts = FailedAttempts::default();
+            let plan = Plan {
+                changed_at: now,
+                lateness_max_ms: times.lateness_max_ms,
+                progress,
+                cron: rule.cron,
+                attempts,
+            };
             self.insert(Reminder { due, plan: Some(Box::new(plan)), ..reminder });
         }
         Ok(())
@@ -236,7 +248,20 @@ impl Reminders {
 
     /// The first reminder fires. If it repeats, it is due at its next time after now, so missed times count as one.
     pub fn handle_fired(&mut self, calendar: Calendar) {
-        let Some(mut fired) = self.take_first().filter(Reminder::repeats) else { return };
+        if let Some(fired) = self.take_first() {
+            self.finish_run(fired, calendar);
+        }
+    }
+
+    /// Puts a reminder back with its following run, if it has one.
+    fn finish_run(&mut self, mut fired: Reminder, calendar: Calendar) {
+        if !fired.repeats() {
+            return;
+        }
+        if let Some(plan) = &mut fired.plan {
+            plan.attempts = FailedAttempts::default();
+        }
+
         let now = calendar.now;
         fired.change_plan(calendar, |progress, times| {
             progress.handle_ended(times, progress.due_ms());
@@ -261,6 +286,34 @@ impl Reminders {
         let Some(mut failed) = self.take_first() else { return };
         failed.change_plan(calendar, |progress, _| progress.count_attempt(calendar.now.0));
         self.insert(failed);
+    }
+
+    /// Stores the failed attempts of the next run of the reminder with this name.
+    pub fn set_attempts(&mut self, calendar: Calendar, name: &str, attempts: FailedAttempts) {
+        if let Some(mut reminder) = self.take(name) {
+            reminder.set_attempts(calendar, attempts);
+            self.insert(reminder);
+        }
+    }
+
+    /// Resumes the paused reminder whose failed attempts have this id, if there is one. Its run is retried after `attempts`, or
+    /// skipped if they are empty.
+    pub fn resume(&mut self, calendar: Calendar, id: Option<u128>, attempts: FailedAttempts) {
+        let is_meant = |it: &Reminder| it.attempts().is_some_and(|past| past.has_diverged && past.id == id);
+        let Some(mut paused) = self.0.iter().position(is_meant).map(|at| self.0.remove(at)) else { return };
+        if attempts.is_empty() {
+            return self.finish_run(paused, calendar);
+        }
+        paused.set_attempts(calendar, FailedAttempts { has_diverged: false, ..attempts });
+        self.insert(paused);
+    }
+
+    /// Resumes all paused reminders, so that their runs are retried.
+    pub fn resume_all(&mut self, calendar: Calendar) {
+        let all: Vec<FailedAttempts> = self.iter().filter_map(Reminder::attempts).cloned().collect();
+        for attempts in all {
+            self.resume(calendar, attempts.id, attempts);
+        }
     }
 
     /// A time that the wall clock had reached when it scheduled these reminders. A clock that shows an earlier time is behind.

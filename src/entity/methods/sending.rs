@@ -107,8 +107,8 @@ impl<E: Entity> EntityContext<E> {
 /// # Messages without a reply
 impl<E: EntityMethods> EntityRef<E> {
     /// Sends a method call as a durable message: `account.sender().deposit(5).await?`. The call returns once
-    /// the message is [persisted](Self::send), without waiting for the handler. Inside a handler, use
-    /// [`EntityContext::send_to`] instead.
+    /// the message is [persisted](Self::send), without waiting for the handler. In an entity's handler, tumen rejects
+    /// the call. Use [`EntityContext::send_to`] there, which is part of the handler's transaction.
     pub fn sender(&self) -> E::Methods<Sender<'_, E>> {
         self.sender_after(Duration::ZERO)
     }

@@ -21,6 +21,7 @@ const PATHS: &[&str] = &[
     "/cluster/messages/delayed",
     "/cluster/messages/{id}",
     "/cluster/messages/{id}/retry",
+    "/cluster/messages/{id}/retry-afresh",
     "/cluster/messages/{id}/skip",
     "/cluster/projections",
     "/cluster/effects",

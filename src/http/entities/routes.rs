@@ -22,6 +22,7 @@ pub(crate) fn routes(node: &Node) -> Router<AppState> {
         .route("/cluster/messages/delayed", get(backlog::delayed))
         .route("/cluster/messages/{id}", delete(backlog::discard))
         .route("/cluster/messages/{id}/retry", post(backlog::retry))
+        .route("/cluster/messages/{id}/retry-afresh", post(backlog::retry_afresh))
         .route("/cluster/messages/{id}/skip", post(backlog::skip))
         .route("/cluster/projections", get(backlog::projections))
         .route("/cluster/effects", get(backlog::effects))

@@ -77,6 +77,11 @@ pub(crate) async fn retry(State(app): State<AppState>, uri: Uri) -> Result<Statu
     Ok(StatusCode::NO_CONTENT)
 }
 
+pub(crate) async fn retry_afresh(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().retry_message_afresh(&segment(&uri, 2)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 pub(crate) async fn skip(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     app.node.admin().skip_message(&segment(&uri, 2)?).await?;
     Ok(StatusCode::NO_CONTENT)

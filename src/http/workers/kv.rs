@@ -23,6 +23,7 @@ use futures_util::StreamExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey, key_of_client};
 use tumen_core::Epoch;
+use tumen_core::partitions::identity::KeyLenError;
 
 use crate::http::app::AppState;
 use crate::http::requests::condition::Condition;
@@ -166,13 +167,22 @@ fn max_age(uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
 
 /// Returns the call options of a change, with its `Idempotency-Key` if it has one.
 pub(crate) fn change_options(app: &AppState, headers: &HeaderMap) -> Result<CallOptions, ErrorResponse> {
+    let idempotency_key = idempotency_key(headers, |key| IdempotencyKey::new(key))?.map(key_of_client);
+    Ok(CallOptions { idempotency_key, ..app.node.call_options() })
+}
+
+/// Reads the `Idempotency-Key` of a request with `parse`, if it has one.
+pub(crate) fn idempotency_key<K>(
+    headers: &HeaderMap,
+    parse: fn(&[u8]) -> Result<K, KeyLenError>,
+) -> Result<Option<K>, ErrorResponse> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
-    let key = keys.next().map(|key| IdempotencyKey::new(key.as_bytes()).map(key_of_client)).transpose();
-    let idempotency_key = key.map_err(|err| ErrorResponse::bad_request(err.to_string()))?;
+    let key = keys.next().map(|key| parse(key.as_bytes())).transpose();
+    let key = key.map_err(|err| ErrorResponse::bad_request(err.to_string()))?;
     if keys.next().is_some() {
         return Err(ErrorResponse::bad_request("a request can have only one Idempotency-Key"));
     }
-    Ok(CallOptions { idempotency_key, ..app.node.call_options() })
+    Ok(key)
 }
 
 /// Returns the entity tag of a version.

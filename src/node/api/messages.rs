@@ -3,7 +3,7 @@
 use tumen_core::entities::messages::requests::{Backlog, MessageCommand};
 
 use super::admin::Admin;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::messages::client::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage};
 
 impl Admin<'_> {
@@ -57,9 +57,23 @@ impl Admin<'_> {
     /// it skips the backoff before the next retry.
     ///
     /// # Errors
-    /// [`Error::NotFound`](crate::Error::NotFound): there is no such message. Otherwise as [`Node::call`](crate::Node::call).
+    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`](crate::Node::call).
     pub async fn retry_message(&self, id: &str) -> Result<()> {
         self.node.message_client().send_message_command(id, MessageCommand::Retry).await
+    }
+
+    /// Like [`Self::retry_message`], for a dead letter or a paused schedule whose calls you have undone. All calls of its handler
+    /// run again, whereas a plain retry gets the stored replies to those that have taken effect.
+    ///
+    /// # Errors
+    /// The message is not a dead letter, or the cluster's version is not 0.3.0 yet. Otherwise as [`Self::retry_message`].
+    pub async fn retry_message_afresh(&self, id: &str) -> Result<()> {
+        if !self.node.runtime().router().routing_table().stores_attempts() {
+            return Err(Error::runtime_rejection(
+                "a retry afresh needs the cluster version 0.3.0; nothing changed; upgrade all nodes, and run `tumen cluster upgrade`",
+            ));
+        }
+        self.node.message_client().send_message_command(id, MessageCommand::RetryAfresh).await
     }
 
     /// Turns a failing message or a pending effect into a dead letter, so that the next one in the queue can proceed.
@@ -70,7 +84,7 @@ impl Admin<'_> {
         self.node.message_client().send_message_command(id, MessageCommand::Skip).await
     }
 
-    /// Permanently deletes a dead letter or a delayed message.
+    /// Permanently deletes a dead letter or a delayed message. A paused schedule then continues with its next run.
     ///
     /// # Errors
     /// As [`Self::retry_message`].

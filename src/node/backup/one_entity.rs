@@ -171,6 +171,10 @@ impl Restorer {
         let schedule_name = request.schedule_name;
         let mut reminders = request.record.reminders();
         let now = self.partitions.runtime().lease_guard().clock().unix();
+        // The dead letter of a paused schedule isn't restored, so nobody could resume it.
+        reminders.resume_all(Calendar { now, read_cron });
+        let unskipped = reminders.clone();
+
         let mut schedules = Vec::new();
         let mut origins = Vec::new();
         for stored in reminders.skip_overdue(Calendar { now, read_cron }) {
@@ -191,8 +195,8 @@ impl Restorer {
             schedules.push(OverdueSchedule { name: name.to_owned(), fate });
         }
 
-        let record = &request.record;
-        let record = if request.runs_overdue { record.clone() } else { record.with_reminders(&reminders) };
+        let record =
+            request.record.with_reminders(if request.runs_overdue { &unskipped } else { &reminders });
         let mut parts = [vec![Bytes::from_owner(record.clone())], request.items.clone()].concat();
         if let Some(collection) = origin::collection_of(&record)
             && !origins.is_empty()

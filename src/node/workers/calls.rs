@@ -170,6 +170,7 @@ impl WorkerClient {
 pub(crate) type PreparedCall = Result<EncodedMessage, Box<Error>>;
 
 /// An encoded message.
+#[derive(Clone)]
 pub(crate) struct EncodedMessage {
     pub(crate) id: MessageId,
     pub(crate) body: Bytes,
@@ -205,7 +206,11 @@ impl EncodedMessage {
         message: &dyn AnyMessage,
         options: &CallOptions,
     ) -> Result<Self> {
-        Self::with_key(sender, message, options.idempotency_key.is_some())
+        let mut encoded = Self::with_key(sender, message, options.idempotency_key.is_some())?;
+        if encoded.keyed.is_none() && sender.runtime().router().may_derive_key(encoded.id) {
+            encoded.keyed = Some(KeyedContent::for_entity(message)?);
+        }
+        Ok(encoded)
     }
 
     #[inline(always)]

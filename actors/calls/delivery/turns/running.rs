@@ -11,9 +11,11 @@ use futures_util::future::BoxFuture;
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::session::attempts::Attempt;
 use tumen_core::supervision::HandlerKind;
 
 use super::Turn;
+use crate::call_chain::nested::{self, Run};
 use crate::caller::changes::HandlerChanges;
 use crate::calls::body::{Input, PlainBody};
 use crate::calls::cast_run::failure_of;
@@ -177,10 +179,11 @@ impl Turn<'_> {
         let content = self.content_of(&body, delivery.plain.as_mut());
 
         let mut changes = HandlerChanges::default();
-        let handled = {
+        let mut attempt = None;
+        let mut handled = {
             // A query runs inside `begin`, so `begin` has to be part of the supervised future too.
             let handler = pin!(async {
-                let outer = delivery.outer().map(call_chain::nested::Outer::without_release);
+                let run = delivery.begin_run().map(Run::without_release);
                 let callers = &delivery.callers;
                 let request = Request {
                     message: delivery.message,
@@ -189,7 +192,10 @@ impl Turn<'_> {
                     is_cast: delivery.is_cast,
                 };
                 let handler = handlers.begin(request, Input::new(body, delivery.plain.as_mut()));
-                call_chain::nested::scope(outer, call_chain::called_by(callers, handler)).await
+                let mut handler = pin!(nested::scope(run, call_chain::called_by(callers, handler)));
+                let reply = handler.as_mut().await;
+                attempt = nested::take_run(handler).and_then(Run::into_attempt);
+                reply
             });
             let handler = caller::scope(caller, &mut changes, handler);
             let mut run = self
@@ -206,8 +212,31 @@ impl Turn<'_> {
         if delivery.is_rejected {
             self.handle_rejected_at_gate(delivery);
         }
+        if let (Some(attempt), Ok(reply)) = (&mut attempt, &mut handled) {
+            self.check_calls(attempt, reply, changes.count(), delivery);
+        }
         delivery.outside = changes.outside();
         handled
+    }
+
+    /// Compares a handler's calls with those of its failed attempts. A worker commits while its handler runs, so only its reply
+    /// can report a difference.
+    fn check_calls(
+        self,
+        attempt: &mut Attempt,
+        reply: &mut Reply,
+        change_count: u32,
+        delivery: &mut Delivery,
+    ) {
+        let is_rejection =
+            matches!(reply, Err(CallError::Rejected(failure)) if failure.rejection().is_none());
+        attempt.handle_ended(reply, reply.is_ok() || is_rejection, change_count);
+        if attempt.has_diverged() {
+            *reply = Err(attempt.error(&|method| self.supervised.actor_tracker().message_name(method)));
+        }
+        if reply.is_err() {
+            delivery.record_failed(attempt);
+        }
     }
 
     /// Like `run`, for a cast that travels in a group and has neither a caller nor a trace. Returns the handler's

@@ -27,15 +27,22 @@ pub(crate) enum MessagesCommand {
     /// List the messages whose handlers have failed. The cluster retries them, and later messages from the same sender
     /// wait until then.
     Failing(ListArgs),
-    /// List the dead letters: messages that no handler accepted. They stay until you retry or drop them.
+    /// List the dead letters: messages that no handler accepted, and paused schedules. They stay until you retry or drop them.
     Dead(ListArgs),
     /// List the delayed messages that are not due yet.
     Delayed(SearchArgs),
     /// Deliver dead letters again, or retry failing messages now.
-    Retry(OrderArgs),
+    Retry {
+        #[command(flatten)]
+        args: OrderArgs,
+        /// Let all calls of the handler run again, because you have undone those that took effect. Only for dead letters.
+        #[arg(long, conflicts_with = "all")]
+        afresh: bool,
+    },
     /// Turn failing messages or pending effects into dead letters, so that those queued behind them can proceed.
     Skip(OrderArgs),
-    /// Delete dead letters or delayed messages. This can't be undone, and their senders' changes are not rolled back.
+    /// Delete dead letters or delayed messages. This can't be undone, and their senders' changes are not rolled back. A paused
+    /// schedule continues with its next run.
     Drop {
         #[command(flatten)]
         args: OrderArgs,
@@ -86,7 +93,7 @@ impl MessagesCommand {
         match self {
             Self::Status(common) | Self::Check(common) => common,
             Self::Failing(args) | Self::Dead(args) => &args.common,
-            Self::Retry(args) | Self::Skip(args) | Self::Drop { args, .. } => &args.common,
+            Self::Retry { args, .. } | Self::Skip(args) | Self::Drop { args, .. } => &args.common,
             Self::Delayed(args) => &args.list.common,
         }
     }
@@ -99,8 +106,9 @@ impl MessagesCommand {
             Self::Failing(args) => list(client, "failing", None, args),
             Self::Dead(args) => list(client, "dead", None, args),
             Self::Delayed(args) => list(client, "delayed", args.entity.as_deref(), &args.list),
-            Self::Retry(args) => {
-                order(client, "dead", None, "retried", args, |id| client.order("POST", &path(id, "/retry")))
+            Self::Retry { args, afresh } => {
+                let route = if *afresh { "/retry-afresh" } else { "/retry" };
+                order(client, "dead", None, "retried", args, |id| client.order("POST", &path(id, route)))
             }
             Self::Skip(args) => {
                 order(client, "failing", None, "skipped", args, |id| client.order("POST", &path(id, "/skip")))

@@ -14,6 +14,7 @@ fn transfer(to: &str, id: Option<u128>) -> DurableMessage<'_> {
         rejection: "",
         cause: "",
         body: b"100",
+        attempts: &[],
         id,
     }
 }

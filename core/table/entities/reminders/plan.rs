@@ -4,6 +4,8 @@
 //!  time of the last change (u64) · longest lateness (u64, ms) · progress · cron expression, if any
 //! ```
 //!
+//! From the cluster version 0.3.0 on, the byte 0xff and the [`FailedAttempts`] of the next run may follow.
+//!
 //! A child stores each attempt before it begins, and an entity doesn't. So a failover runs an entity's handler again under the
 //! same due time, and that is always the first of the missed ones.
 
@@ -13,7 +15,13 @@ use bytes::{Buf, BufMut};
 
 use super::Reminder;
 use crate::schedules::{Progress, Times, Turn, next_of_period};
+use crate::table::attempts::FailedAttempts;
 use crate::time::UnixMillis;
+
+/// Precedes the failed attempts. No text has this byte.
+const ATTEMPTS: u8 = 0xff;
+/// The time at which a paused reminder is due: the end of the year 9999.
+const PAUSED_UNTIL: UnixMillis = UnixMillis(253_402_300_799_000);
 
 /// Returns the first match of a cron expression after a time, or `u64::MAX`. Both are milliseconds since 1970.
 pub type Cron = Box<dyn Fn(u64) -> u64>;
@@ -47,6 +55,8 @@ pub(super) struct Plan {
     pub(super) lateness_max_ms: u64,
     pub(super) progress: Progress,
     pub(super) cron: Option<Box<str>>,
+    /// Those of the next run. The reminder is paused if they have diverged.
+    pub(super) attempts: FailedAttempts,
 }
 
 /// The times of a reminder. One that fires once has neither a period nor an expression.
@@ -98,14 +108,31 @@ impl Reminder {
         let plan = self.plan.get_or_insert_with(|| {
             self.failures = 0;
             let progress = Progress::between(next_ms.saturating_sub(self.period_ms.max(1)), next_ms);
-            Box::new(Plan { changed_at: calendar.now, lateness_max_ms: u64::MAX, progress, cron: None })
+            let attempts = FailedAttempts::default();
+            Box::new(Plan {
+                changed_at: calendar.now,
+                lateness_max_ms: u64::MAX,
+                progress,
+                cron: None,
+                attempts,
+            })
         });
 
         let times = plan.times(self.period_ms, calendar);
         let result = change(&mut plan.progress, &times);
         plan.changed_at = calendar.now;
-        self.due = UnixMillis(plan.progress.ready_at(&times));
+        self.due = plan.due(&times);
         result
+    }
+
+    /// Replaces the failed attempts of the next run.
+    pub(super) fn set_attempts(&mut self, calendar: Calendar, attempts: FailedAttempts) {
+        // The first change creates the plan, and the second one computes the due time.
+        self.change_plan(calendar, |_, _| {});
+        if let Some(plan) = &mut self.plan {
+            plan.attempts = attempts;
+        }
+        self.change_plan(calendar, |_, _| {});
     }
 }
 
@@ -115,8 +142,27 @@ impl Plan {
         ReminderTimes { period_ms, cron, lateness_max_ms: self.lateness_max_ms, runs_immediately: false }
     }
 
+    /// True if the next run has changed other actors. It is then never skipped, because a later run would change them again.
+    const fn is_half_done(&self) -> bool {
+        !self.attempts.calls.is_empty()
+    }
+
+    fn due(&self, times: &ReminderTimes) -> UnixMillis {
+        if self.attempts.has_diverged {
+            PAUSED_UNTIL
+        } else if self.is_half_done() {
+            UnixMillis(self.progress.next_attempt_ms())
+        } else {
+            UnixMillis(self.progress.ready_at(times))
+        }
+    }
+
     /// Returns the progress that has to be stored first, unless the handler may run now.
     pub(super) fn correction(&self, times: &ReminderTimes, now: u64) -> Option<Progress> {
+        if self.is_half_done() {
+            return None;
+        }
+
         let mut progress = self.progress.clone();
         progress.adjust(times, now);
         if progress.ready_at(times) <= now {
@@ -137,6 +183,10 @@ impl Plan {
         into.put_u64_le(self.lateness_max_ms);
         self.progress.encode(into);
         into.put_slice(self.cron.as_deref().unwrap_or_default().as_bytes());
+        if !self.attempts.is_empty() {
+            into.put_u8(ATTEMPTS);
+            into.put_slice(&self.attempts.encode());
+        }
     }
 
     /// Reads only [`Self::changed_at`] of an encoded plan.
@@ -145,11 +195,14 @@ impl Plan {
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        Some(Self {
-            changed_at: UnixMillis(bytes.try_get_u64_le().ok()?),
-            lateness_max_ms: bytes.try_get_u64_le().ok()?,
-            progress: Progress::decode(&mut bytes)?,
-            cron: Some(std::str::from_utf8(bytes).ok()?).filter(|text| !text.is_empty()).map(Box::from),
-        })
+        let changed_at = UnixMillis(bytes.try_get_u64_le().ok()?);
+        let lateness_max_ms = bytes.try_get_u64_le().ok()?;
+        let progress = Progress::decode(&mut bytes)?;
+
+        let mut parts = bytes.splitn(2, |byte| *byte == ATTEMPTS);
+        let cron =
+            Some(std::str::from_utf8(parts.next()?).ok()?).filter(|text| !text.is_empty()).map(Box::from);
+        let attempts = parts.next().map(FailedAttempts::decode).unwrap_or_default();
+        Some(Self { changed_at, lateness_max_ms, progress, cron, attempts })
     }
 }

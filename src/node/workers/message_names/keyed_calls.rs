@@ -26,7 +26,7 @@ impl KeyedContent {
 }
 
 impl MessageSender {
-    /// Sends a message with an idempotency key. Returns the reply with its encoding.
+    /// Sends a message that has an idempotency key, or may get a derived one. Returns the reply with its encoding.
     pub(crate) fn call_keyed<'a>(
         &'a self,
         target: Target<'a>,
@@ -36,6 +36,13 @@ impl MessageSender {
         position: Option<&'a Mutex<LogPosition>>,
     ) -> BoxFuture<'a, (Reply, Encoding)> {
         Box::pin(async move {
+            if options.idempotency_key.is_none() {
+                let digest = keyed.content.digest(keyed.name, encoding);
+                drop(keyed);
+                let router = self.runtime().router();
+                return (router.call_nested(target, id, body, digest, options, position).await, encoding);
+            }
+
             let send = |message| self.runtime().router().call_keyed(target, message, options, position);
             let message = keyed.message(id, body, encoding);
             let reply = send(message.clone()).await;
