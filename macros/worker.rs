@@ -1,5 +1,7 @@
 //! `#[tumen::worker]`: implements `Worker` for the items of an `impl` block, and with `replicated` also `Replicated`.
 
+mod read_only;
+
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned;
@@ -59,6 +61,10 @@ fn expand_with(
                 let why = "a worker has no `start`: it begins as its `Default`, and then runs `on_start(&mut self, cx)`. A \
                            constructor for `Builder::worker_with` belongs in another `impl` block";
                 mistakes.add(Error::new_spanned(function.sig.ident, why));
+            }
+            ImplItem::Fn(mut function) if is_replicated => {
+                mistakes.check(read_only::protect(&mut function));
+                block.items.extend(items.add(target, ImplItem::Fn(function), mistakes));
             }
             other => block.items.extend(items.add(target, other, mistakes)),
         }

@@ -1,7 +1,7 @@
 //! Fails a test at the first change of a replicated worker's state that `apply` hasn't made.
 //!
-//! The compiler can't reject such a change. A handler may assign a field with `#[serde(skip)]`, such as the reference to a linked
-//! actor, and the macro doesn't see the attributes of fields.
+//! The macro makes the compiler reject most such changes. It doesn't cover hooks, hand-written handlers, or those with
+//! `#[changes_skipped]`.
 
 use tumen_core::encoding::StateHash;
 

@@ -48,12 +48,14 @@ impl Tally {
         }
     }
 
+    #[changes_skipped]
     fn change(&mut self, cx: &mut Context<Self>, change: Change) -> Result<u64> {
         self.calls += 1;
         cx.commit(self, change)?;
         Ok(self.count)
     }
 
+    #[changes_skipped]
     fn add_without_commit(&mut self, _cx: &mut Context<Self>) {
         self.count += 1;
     }

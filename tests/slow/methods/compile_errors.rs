@@ -92,6 +92,11 @@ fn wrong_types_are_reported_in_the_users_code() {
 }
 
 #[test]
+fn a_replicated_workers_handler_cannot_change_its_state() {
+    check("own_changes.rs");
+}
+
+#[test]
 fn the_first_error_says_what_to_write() {
     assert_eq!(check("advice.rs"), [""; 0]);
 }
