@@ -29,6 +29,7 @@ mod tag;
 #[cfg(test)]
 mod tests;
 mod tree;
+pub mod type_names;
 mod unknown;
 mod write;
 

@@ -75,11 +75,13 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
     let mut arguments = Vec::new();
     let mut writes = Vec::new();
     let mut reads = Vec::new();
+    let mut described = Vec::new();
     for (parameter, options) in function::parameters(&start.sig).zip(&parameter_options) {
         arguments.push(function::context_argument(parameter).unwrap_or_else(|| {
             let name = format_ident!("argument_{}", names.len());
             let stored = mistakes.check(stored_as(target, parameter, options, names.len()));
             let (wire_name, default) = stored.unwrap_or_default();
+            let has_default = default.is_some();
             let default = match default {
                 Some(value) => quote!(::core::option::Option::Some(|| #value)),
                 None => quote!(::core::option::Option::None),
@@ -87,6 +89,11 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
             let ty = &parameter.ty;
             writes.push(quote!(writer.put(#wire_name, #name)?;));
             reads.push(quote!(reader.take::<#ty>(#wire_name, #default)?));
+            described.push(quote!(::tumen::__private::ParameterType {
+                name: #wire_name,
+                has_default: #has_default,
+                probe: ::tumen::__private::TypeProbe::of::<#ty>(),
+            }));
 
             types.push(&parameter.ty);
             names.push(name.clone());
@@ -103,6 +110,11 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
 
         #(#cfg)*
         const HAS_PARAMETERS: bool = true;
+
+        #(#cfg)*
+        fn child_parameters() -> ::std::vec::Vec<::tumen::__private::ParameterType> {
+            ::std::vec![#(#described),*]
+        }
 
         #(#cfg)*
         #[allow(unused_parens, unused_variables)]

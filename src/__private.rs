@@ -26,6 +26,7 @@ pub use crate::methods::message::{
 };
 pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::names::child_client::ChildCalls;
+pub use crate::schema::names::{ParameterType, TypeProbe};
 pub use crate::streams::opening::{OnlyStreams, ReadsStreams, open_stream, read_stream};
 pub use crate::worker::worker_ref::WorkerReplica;
 

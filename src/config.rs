@@ -368,6 +368,11 @@ settings_table! {
         /// executable automatically, but needs this setting to detect a deploy that changes only the environment.
         maybe release: String;
     }
+    "Deploys" {
+        /// Names that your application has removed on purpose, such as `account.passport`. A node doesn't start if a
+        /// field, a parameter, a kind or a job has disappeared without this declaration. It deletes no data.
+        plain removed: Vec<String> = "";
+    }
     "Load" {
         /// Rebalances children, shards and the primaries of partitions according to their load. Once a node has been
         /// short of capacity for 15 s, the cluster moves actors from the busiest nodes to other nodes. Set the same

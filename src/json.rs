@@ -1,6 +1,5 @@
 //! Conversions between JSON and the types of the application, for the HTTP interface, which doesn't know these types.
 
-mod schema;
 mod text;
 pub(crate) mod untyped;
 
@@ -15,13 +14,13 @@ use serde_json::Value;
 use tumen_core::Kind;
 use tumen_core::encoding::{self, Encoding};
 
-use self::schema::Schema;
 #[cfg(feature = "http")]
 pub(crate) use self::text::{compact, embedded};
 #[cfg(feature = "entities")]
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
 use crate::message::{EncodeError, KeyedContent, Message, decode, decode_message, encode};
+use crate::schema::{self, Schema};
 
 /// The name of a typed error, and a function that returns the schema of its values.
 pub type ErrorSchema = Option<(&'static str, fn() -> Value)>;

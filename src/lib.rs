@@ -128,6 +128,7 @@ pub mod prelude;
 mod replies;
 #[cfg_attr(not(feature = "http"), expect(unreachable_pub, reason = "the HTTP interface exports these types"))]
 mod reports;
+mod schema;
 pub mod shards;
 mod stored_state;
 pub mod streams;

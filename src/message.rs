@@ -27,6 +27,7 @@ pub(crate) use self::any_handler::AnyHandler;
 pub(crate) use self::keyed_content::KeyedContent;
 use self::plain::PlainMethod;
 use crate::error::{self, Error};
+use crate::schema::names::TypeProbe;
 
 /// A longer message keeps the buffer in which it was written. A shorter one is copied, so that the thread can use the same
 /// buffer again.
@@ -85,6 +86,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// `true` if the message is always encoded without field names, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
+
+    /// The type whose names the cluster records for this message.
+    #[doc(hidden)]
+    const PROBE: Option<TypeProbe> = if Self::IS_BUILT_IN { None } else { Some(TypeProbe::of::<Self>()) };
 
     /// `true` for a method of a child or plain worker that only reads. Its call is no change of the handler that makes it.
     #[doc(hidden)]

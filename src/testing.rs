@@ -25,6 +25,7 @@
 mod arbiter;
 mod cluster;
 mod injection;
+mod names;
 mod recorder;
 
 pub use arbiter::TestArbiter;
@@ -32,5 +33,6 @@ pub use cluster::{
     Exploration, ExploredCluster, Injected, Operation, TestCluster, TestClusterBuilder, explore,
 };
 pub use injection::{Hook, Injection};
+pub use names::assert_names;
 pub use recorder::Recorder;
 pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};

@@ -41,7 +41,8 @@ pub(crate) async fn check(settings: &mut Settings, previous: &[KnownMember]) -> 
     addresses.dedup();
     addresses.retain(|address| *address != settings.address);
 
-    let facts = NodeFacts { release: Release::CURRENT, upgrade: UpgradePolicy::Auto, chosen_mode: None };
+    let facts =
+        NodeFacts { release: Release::CURRENT, upgrade: UpgradePolicy::Auto, chosen_mode: None, names: None };
     let greetings = [Some(facts), None].map(|facts| greeting(settings, facts));
     let mut searches = Vec::new();
     for address in &addresses {

@@ -51,7 +51,7 @@ impl Events {
         }
     }
 
-    /// Returns the implementation, and a statement that adds its route to `handlers`.
+    /// Returns the implementation, and a statement that registers the events with `handlers`.
     pub(super) fn expand(self, target: &Target, mistakes: &mut Mistakes) -> (TokenStream, TokenStream) {
         let Self { ty, has_route, kept } = self;
         let entity = &target.ty;
@@ -64,10 +64,10 @@ impl Events {
         };
         let cfg = copy(&ty.attrs, "cfg");
         let check = advice::require(&cfg, &target.resolve(&ty.ty), "Data");
-        let route = has_route.then(|| quote!(#(#cfg)* let handlers = handlers.events_http();));
+        let register = if has_route { quote!(events_http) } else { quote!(events) };
         (
             quote_spanned!(at(ty.span())=> #check #(#cfg)* impl ::tumen::entity::EntityEvents for #entity { #ty #kept }),
-            quote!(#route),
+            quote!(#(#cfg)* let handlers = handlers.#register();),
         )
     }
 }

@@ -1,4 +1,4 @@
-//! The trait behind [`Builder::register`], and the declaration of kinds that are no longer registered.
+//! The trait behind [`Builder::register`], and the declaration of names that the program no longer has.
 
 use super::Builder;
 #[cfg(feature = "entities")]
@@ -24,22 +24,31 @@ impl<E: EntityMethods> Register for E {
     }
 }
 
-/// # Removed kinds
+/// # Removed names
 impl<C> Builder<C> {
-    /// Declares that you have removed an entity or a replicated worker on purpose.
+    /// Declares that you have removed a name on purpose: the path of a field, a variant or a parameter, such as
+    /// `account.passport`, or the name of a kind, a singleton, a job or a set.
     ///
-    /// A renamed kind would start without the data of its old name. So a node doesn't start if its program is missing
-    /// a kind with stored data, and also has a kind that the cluster has never had. This method lets the node start.
-    /// It deletes nothing: the data stays available to a rollback, until you call
-    /// [`Admin::delete_kind`](crate::Admin::delete_kind) or run `tumen kinds delete`.
+    /// A renamed field would read as its default, and a renamed kind or job would start from nothing. So the cluster
+    /// records the names of each program, and a node doesn't start if one has disappeared. Its error contains the call
+    /// of this method that lets it start. You can drop the call once every node has run the new version. The setting
+    /// `removed` has the same effect.
+    ///
+    /// This method deletes nothing, so the data stays available to a rollback. The
+    /// [guide](crate::manual::guide::new_versions) shows how to erase it.
     ///
     /// ```no_run
-    /// # fn f<Customer: tumen::methods::Register>(builder: tumen::Builder) {
-    /// let builder = builder.register::<Customer>().removed_kind("account");
+    /// # fn f<Account: tumen::methods::Register>(builder: tumen::Builder) {
+    /// let builder = builder.register::<Account>().removed("account.passport");
     /// # }
     /// ```
-    pub fn removed_kind(mut self, kind: impl Into<String>) -> Self {
-        self.application.removed_kinds.insert(kind.into());
+    pub fn removed(mut self, name: impl Into<String>) -> Self {
+        self.application.removed.insert(name.into());
         self
+    }
+
+    /// The same as [`Self::removed`], for the name of an entity or a replicated worker.
+    pub fn removed_kind(self, kind: impl Into<String>) -> Self {
+        self.removed(kind)
     }
 }

@@ -149,7 +149,7 @@ pub(super) fn settings(
         weight: config.weight,
         is_caller: config.caller,
         credentials: None,
-        removed_kinds: Default::default(),
+        names: Default::default(),
         extension: None,
         supervisor,
         groups: groups(config, bootstraps, replicated),

@@ -14,6 +14,7 @@ use tumen_actors::platform;
 use tumen_actors::transport::Credentials;
 use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
+use tumen_core::cluster::deploys::stored_names::Owner;
 use tumen_core::cluster::membership::loopback::is_served_by;
 use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::sorting::CollectOrdered;
@@ -160,7 +161,14 @@ async fn start_node(
         settings.credentials = Some(credentials(&config, &secrets));
     }
     settings.coordinator.release = application.release;
-    settings.removed_kinds = application.removed_kinds;
+    // A node that hosts no partitions neither reads their data nor receives their calls.
+    application.types.retain(|owner| settings.weight > 0 || matches!(owner, Owner::Child(_)));
+    application.removed.extend(config.removed.iter().cloned());
+    settings.names = application.types.trace(&declared, application.removed);
+    if settings.is_caller {
+        settings.names.types.clear();
+        settings.names.work.clear();
+    }
     settings.extension = extension;
 
     let replicated_kinds = replicated_kinds(&kinds);

@@ -3,9 +3,13 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use tumen_core::cluster::deploys::stored_names::ProgramNames;
+
 use super::simulation::Simulation;
 use super::{Builder, Settings};
 use crate::config::Config;
+use crate::error::Result;
+use crate::node::children::declarations;
 
 /// # Tests
 impl<C> Builder<C> {
@@ -40,6 +44,7 @@ impl<C> Builder<C> {
             self.application.problems.push(problem);
         }
 
+        self.application.types.retain(|owner| owner.name() != kind);
         let json = &mut self.application.json;
         json.routes.retain(|route| route.kind != kind);
         json.states.remove(kind);
@@ -47,6 +52,14 @@ impl<C> Builder<C> {
         self.application
             .limited
             .retain(|(method, _)| method.rsplit_once('.').is_none_or(|(of, _)| of != kind));
+        self
+    }
+
+    /// Hides the program's types from the cluster, for tumen's own tests of what happens to data that a version misreads.
+    /// Call it after the registrations.
+    #[doc(hidden)]
+    pub fn without_recorded_types(mut self) -> Self {
+        self.application.types.retain(|_| false);
         self
     }
 
@@ -76,6 +89,15 @@ impl Builder {
     pub(crate) fn into_client(mut self) -> Self {
         self.children.declared.clear();
         self.caller(true)
+    }
+
+    /// Returns the names that its node would present to the cluster.
+    pub(crate) fn into_names(mut self) -> Result<ProgramNames> {
+        self.application.check()?;
+        let removed = self.peek_config().map(|config| config.removed).unwrap_or_default();
+        self.application.removed.extend(removed);
+        let declared = declarations::checks::all(self.children.declared)?;
+        Ok(self.application.types.trace(&declared, self.application.removed))
     }
 
     /// Returns the settings with which it would start, if they are valid.

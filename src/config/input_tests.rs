@@ -110,7 +110,7 @@ proptest! {
         source in select(sources().to_vec()),
     ) {
         // In these, another case is another value.
-        let settings = SETTINGS.iter().filter(|it| !["PATH", "SECRET", "NAME", "ZONE"].contains(&it.shape) && it.name != "release");
+        let settings = SETTINGS.iter().filter(|it| !["PATH", "SECRET", "NAME", "ZONE"].contains(&it.shape) && !["release", "removed"].contains(&it.name));
         for setting in settings {
             let clean = example(setting, Path::new(""));
             let expected = value_of(setting, source.clone(), &clean).unwrap();

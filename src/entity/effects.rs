@@ -42,6 +42,7 @@ use crate::message::Message;
 use crate::methods::errors::MethodError;
 pub use crate::node::messages::client::effect_id::EffectId;
 use crate::node::{Application, NodeCell};
+use crate::schema::names::TypeProbe;
 
 /// The parameters of an effect.
 pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
@@ -132,6 +133,9 @@ pub struct Arguments<P: Effect> {
 
 impl<P: Effect> Message for Finished<P> {
     type Reply = ();
+
+    // The parameters are recorded with the effect.
+    const PROBE: Option<TypeProbe> = Some(TypeProbe::of::<P::Value>());
 
     fn name() -> &'static str {
         P::RESULT_NAME

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::table::Table;
 use tumen_core::Kind;
+use tumen_core::cluster::deploys::stored_kinds::DataKind;
+use tumen_core::cluster::deploys::stored_names::{Owner, Usage};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::effects::EMIT;
 use tumen_core::entities::projections::{BATCH_MAX, ProjectionInfo};
@@ -40,7 +42,9 @@ use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState};
 use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of};
 use crate::message::{AnyHandler, Message, encode_named, reply_to};
 use crate::methods::describe_route;
+use crate::node::deploys::program_types::TypeForm;
 use crate::node::{Application, NodeCell};
+use crate::schema::names::TypeProbe;
 use crate::timers::Timers;
 
 const WAITING_QUERY: &str =
@@ -81,6 +85,8 @@ pub struct EntityHandlers<E> {
     queries: MessageTable,
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
+    /// The types of its state, its events and its effects' parameters, with their names.
+    types: Vec<(&'static str, Usage, TypeProbe)>,
     effects: Vec<fn(NodeCell) -> EffectKind>,
     projections: Vec<ProjectionInfo>,
     pub(crate) indexes: Vec<Declared<E>>,
@@ -164,6 +170,7 @@ impl<E: Entity> EntityHandlers<E> {
     #[must_use]
     pub fn effect<P: Effect>(mut self) -> Self {
         self.effects.push(effects::kind_of::<P>);
+        self.types.push((P::NAME, Usage::Message, TypeProbe::of::<P>()));
         self
     }
 
@@ -187,6 +194,16 @@ impl<E: Entity> EntityHandlers<E> {
         E: EntityEvents,
     {
         self.events = Some(JsonEvents::of::<E::Event>(event_as_json::<E>));
+        self.events()
+    }
+
+    /// Registers the type of the entity's events, so that the cluster records its names. The macro does that itself.
+    #[must_use]
+    pub fn events(mut self) -> Self
+    where
+        E: EntityEvents,
+    {
+        self.types.push(("Event", Usage::Events, TypeProbe::of::<E::Event>()));
         self
     }
 }
@@ -212,6 +229,7 @@ pub(crate) fn register<E: Entity>(
         queries: MessageTable::empty(),
         routes: Vec::new(),
         events: None,
+        types: vec![("", Usage::State(E::STATE_VERSION), TypeProbe::of::<E>())],
         effects: Vec::new(),
         projections: Vec::new(),
         indexes: Vec::new(),
@@ -219,10 +237,20 @@ pub(crate) fn register<E: Entity>(
         entity: PhantomData,
     };
     let EntityHandlers {
-        handlers, queries, routes, events, effects, projections, indexes, from_copy, ..
+        handlers,
+        queries,
+        routes,
+        events,
+        types,
+        effects,
+        projections,
+        indexes,
+        from_copy,
+        ..
     } = messages(E::register_methods(empty));
 
     let messages = Messages::register(application, &kind, handlers, queries)?;
+    register_types(application, E::KIND, &types, &messages);
     let mut index_infos = Vec::new();
     for index in &indexes {
         index_infos.push(index.info);
@@ -264,6 +292,20 @@ fn register_name(
         return Err(RegistrationError::SameKind(kind));
     }
     Ok(kind)
+}
+
+fn register_types(
+    application: &mut Application,
+    kind: &str,
+    types: &[(&'static str, Usage, TypeProbe)],
+    messages: &Messages,
+) {
+    let owner = Owner::Data(DataKind::Entity(kind.to_owned()));
+    for &(name, usage, probe) in types {
+        application.types.add(&owner, name, usage, TypeForm::Stored(probe));
+    }
+    application.types.add_messages(&owner, &messages.handlers);
+    application.types.add_messages(&owner, &messages.queries);
 }
 
 fn register_http(

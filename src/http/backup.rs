@@ -103,6 +103,8 @@ pub(super) struct Contents {
     support: shapes::RestoreSupport,
     #[serde(flatten)]
     settings: shapes::BackupSettings,
+    #[serde(flatten)]
+    names: shapes::BackupNames,
 }
 
 pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Contents>, ErrorResponse> {
@@ -132,6 +134,11 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     let unregistered = app.node.backups().unregistered_kinds().await;
     let support = shapes::RestoreSupport { has_cuts: true };
     let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
+    let runtime = app.node.runtime();
+    let names = shapes::BackupNames {
+        recorded_names: runtime.name_record(),
+        program_names: runtime.program_names().clone(),
+    };
     Ok(Json(Contents {
         contents,
         unregistered: shapes::UnregisteredKinds {
@@ -140,6 +147,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
         },
         support,
         settings,
+        names,
     }))
 }
 

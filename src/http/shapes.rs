@@ -54,9 +54,9 @@ pub use crate::reports::storage::{ClusterStorage, NodeStorage, ResourceRoom};
 pub use crate::reports::views::{NodeView, NodeViews, RecentCalls};
 pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
-    BackupContents, BackupKind, BackupSettings, BeginRestore, Cleared, CompleteBackup, ConsistentSnapshot,
-    EndOfRecords, KeptByKind, LastBackup, RestoreMissing, RestoreStage, RestoreStatus, RestoreSupport,
-    Restored, UnfinishedRestore, UnregisteredKinds,
+    BackupContents, BackupKind, BackupNames, BackupSettings, BeginRestore, Cleared, CompleteBackup,
+    ConsistentSnapshot, EndOfRecords, KeptByKind, LastBackup, RestoreMissing, RestoreStage, RestoreStatus,
+    RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,
 };
 pub use catching_up::{CatchingUp, NodeCatchUp};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};

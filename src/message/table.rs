@@ -14,6 +14,7 @@ use tumen_core::sorting::SharedSort;
 
 use super::Message;
 use super::any_handler::AnyHandler;
+use crate::schema::names::TypeProbe;
 
 /// Registered message types.
 pub(crate) struct MessageTable {
@@ -29,6 +30,8 @@ pub(crate) struct MessageEntry {
     pub(crate) name: &'static str,
     pub(crate) message: TypeId,
     pub(crate) type_name: &'static str,
+    /// See `Message::PROBE`.
+    pub(crate) probe: Option<TypeProbe>,
     pub(crate) handler: AnyHandler,
     /// Handles the message without changing the actor, if the message only reads.
     pub(crate) query: Option<AnyHandler>,
@@ -76,6 +79,7 @@ impl MessageTable {
             name: M::name(),
             message: TypeId::of::<M>(),
             type_name: type_name::<M>(),
+            probe: M::PROBE,
             handler,
             query,
             function,

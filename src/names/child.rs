@@ -13,6 +13,7 @@ use super::child_handlers::ChildHandlers;
 use super::context::ChildContext;
 use crate::error::Result;
 use crate::message::Message;
+use crate::schema::names::ParameterType;
 use crate::tasks::{AsChild, Handles};
 
 /// A kind (type) of child. A child is a supervised actor, which the cluster places and restarts. The cluster
@@ -75,6 +76,12 @@ pub trait Child: Sized + Send + 'static {
     /// `true` if [`Self::Args`] are the parameters of `start`, each with a name. Only for the macro.
     #[doc(hidden)]
     const HAS_PARAMETERS: bool = false;
+
+    /// Returns those parameters. Only for the macro.
+    #[doc(hidden)]
+    fn child_parameters() -> Vec<ParameterType> {
+        Vec::new()
+    }
 
     /// Writes each argument under the name of its parameter. Only for the macro.
     #[doc(hidden)]

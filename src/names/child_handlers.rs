@@ -22,6 +22,7 @@ use tumen_actors::calls::worker::FunctionIndex;
 use tumen_actors::names::children::child::{ChildHost, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
 use tumen_core::Kind;
+use tumen_core::cluster::deploys::stored_names::{Owner, Usage};
 use tumen_core::encoding::Encoding;
 use tumen_core::names::children::shards;
 use tumen_core::partitions::request::{MessageId, Reply};
@@ -38,7 +39,9 @@ use crate::message::table::{
 };
 use crate::methods::describe_route;
 use crate::node::children::child_kind::ChildKind;
+use crate::node::deploys::program_types::TypeForm;
 use crate::node::{Application, NodeCell};
+use crate::schema::names::TypeProbe;
 
 /// The messages that a child handles. The builder passes this list to your closure:
 /// `.child::<Billing>(|c| c.receives::<Charge>())`.
@@ -106,6 +109,14 @@ pub(crate) fn child_kind<C: Child>(
     let kind = kind_of::<C>()?;
     let ChildHandlers { table, routes, .. } = register(C::register_child_methods(ChildHandlers::empty()));
     let table = register_messages(application, C::KIND, table, routes)?;
+    let owner = Owner::Child(C::KIND.to_owned());
+    application.types.add_messages(&owner, &table);
+    if C::HAS_PARAMETERS {
+        application.types.add(&owner, "start", Usage::Arguments, TypeForm::Parameters(C::child_parameters()));
+    } else {
+        application.types.add(&owner, "Args", Usage::Arguments, TypeForm::Stored(TypeProbe::of::<C::Args>()));
+    }
+
     let node = application.node();
     let start = move |info: ChildStartInfo| -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> {
         Box::pin(start_child::<C>(Arc::clone(&table), node.clone(), info))

@@ -9,6 +9,7 @@ use tumen_actors::opaque::Opaque;
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::partitions::request::MessageId;
 
+use super::deploys::program_types::ProgramTypes;
 use super::handle::{Inner, Node};
 use super::resources::Providers;
 use crate::entity_kinds::RegisteredKinds;
@@ -21,8 +22,9 @@ pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
     node: Option<NodeCell>,
     pub(crate) entities: RegisteredKinds,
-    /// See [`Builder::removed_kind`](crate::Builder::removed_kind).
-    pub(crate) removed_kinds: BTreeSet<String>,
+    pub(crate) types: ProgramTypes,
+    /// See [`Builder::removed`](crate::Builder::removed).
+    pub(crate) removed: BTreeSet<String>,
     pub(crate) json: JsonInterface,
     /// Names of the messages that each kind of entity and of child must tell apart.
     pub(crate) message_names: Vec<Vec<&'static str>>,
@@ -57,7 +59,8 @@ impl Application {
         Self {
             node: None,
             entities: RegisteredKinds::NONE,
-            removed_kinds: BTreeSet::new(),
+            types: ProgramTypes::NONE,
+            removed: BTreeSet::new(),
             json,
             message_names: Vec::new(),
             ending_methods: Vec::new(),

@@ -2,14 +2,16 @@
 //!
 //! The way of a node with a new version:
 //!
-//! 1. `readiness` decides when the node may receive requests.
-//! 2. The `rollout` check tries the new version's actors. `rollout_blockers` keeps the node unready if they can't start.
-//! 3. `changed_methods` keeps queries working while two versions disagree about a method.
-//! 4. When the previous node stops, `stop_report` logs what it has dropped.
-//! 5. Afterwards, `removed_kinds` lets an operator delete the data of the kinds that the new version no longer has.
+//! 1. `program_types` finds the names in its types, which the cluster checks before the node joins.
+//! 2. `readiness` decides when the node may receive requests.
+//! 3. The `rollout` check tries the new version's actors. `rollout_blockers` keeps the node unready if they can't start.
+//! 4. `changed_methods` keeps queries working while two versions disagree about a method.
+//! 5. When the previous node stops, `stop_report` logs what it has dropped.
+//! 6. Afterwards, `removed_kinds` lets an operator delete the data of the kinds that the new version no longer has.
 
 #[cfg(feature = "entities")]
 pub(crate) mod changed_methods;
+pub(crate) mod program_types;
 #[cfg(feature = "http")]
 mod read_only_workers;
 pub(crate) mod readiness;

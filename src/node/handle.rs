@@ -488,7 +488,9 @@ impl Node {
     /// for ten seconds for a permanent reason, such as a different cookie.
     pub async fn ready(&self) -> Result<()> {
         self.serving().await?;
-        self.declarations().wait_for_names().await;
+        if !self.declarations().wait_for_names().await {
+            return self.ended().await.and(Err(Error::Stopped));
+        }
         Ok(())
     }
 

@@ -23,6 +23,8 @@ use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::{Spawner, Tasks};
 use tumen_core::Kind;
 use tumen_core::cluster::backup::restore::Clear;
+use tumen_core::cluster::deploys::stored_kinds::DataKind;
+use tumen_core::cluster::deploys::stored_names::{Owner, Usage};
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::RUNTIME_KIND;
@@ -42,6 +44,7 @@ use crate::message::table::{
 use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
 use crate::methods::describe_route;
 use crate::node::Application;
+use crate::node::deploys::program_types::TypeForm;
 
 /// Handles a message of one type without changing the worker.
 pub(super) type RespondToQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
@@ -181,6 +184,7 @@ where
     if merge.is_some() {
         return Err(WorkerError::Merges { kind: W::KIND });
     }
+    application.types.add(&owner_of(W::KIND), "", Usage::Unreplicated, TypeForm::Parameters(Vec::new()));
 
     let self_contained = table.iter().filter(|entry| entry.is_self_contained).map(|entry| entry.id).collect();
     let start = move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> {
@@ -246,10 +250,15 @@ impl PreparedKind {
             WorkerError::Message { kind: name, name: message, first, second }
         })?;
         application.add_methods(&table);
+        application.types.add_messages(&owner_of(name), &table);
         let messages = table.iter().map(|entry| (entry.id, entry.name)).collect();
         let queries = table.iter().filter(|entry| entry.query.is_some()).map(|entry| entry.id).collect();
         Ok(Self { kind, messages, queries, table })
     }
+}
+
+pub(super) fn owner_of(kind: &str) -> Owner {
+    Owner::Data(DataKind::Worker(kind.to_owned()))
 }
 
 /// A running worker.
@@ -358,6 +367,7 @@ fn backup_handlers<W: Replicated, F: Format<W>>() -> [MessageEntry; 3] {
         name: "tumen.backup.read",
         message: TypeId::of::<ReadParts>(),
         type_name: "tumen::Backup",
+        probe: None,
         function: None,
         is_self_contained: false,
         ends_with_caller: false,

@@ -16,6 +16,7 @@ use tumen_actors::calls::{MachineError, MergeError, RunningWorker, WorkerFactory
 use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::table::Seen;
 use tumen_actors::tasks::Tasks;
+use tumen_core::cluster::deploys::stored_names::Usage;
 use tumen_core::encoding::{Encoding, StateHash, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::reject_reason::RejectReason;
@@ -25,7 +26,7 @@ use tumen_core::table::{Part, Payload};
 use super::any_state::AnyState;
 use super::context::Context;
 use super::handlers::{
-    PreparedKind, RespondToQuery, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start,
+    PreparedKind, RespondToQuery, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start, owner_of,
     prepare_kind,
 };
 use super::kv::values::Values;
@@ -37,7 +38,9 @@ use crate::error::Error;
 use crate::message::decode;
 use crate::message::pieces::is_piece;
 use crate::message::table::{MessageEntry, SortedMessages, find_message};
+use crate::node::deploys::program_types::TypeForm;
 use crate::node::{Application, NodeCell};
+use crate::schema::names::TypeProbe;
 use crate::stored_state::{Reading, StoredState, with_encoding};
 
 /// Converts a kind of replicated worker into an untyped value.
@@ -47,6 +50,10 @@ pub(crate) fn replicated_kind<W: Replicated>(
 ) -> WorkerKindResult {
     let (PreparedKind { kind, messages, queries, table }, merge) =
         prepare_kind(application, |own| handlers(own).backs_up_whole_states())?;
+    let owner = owner_of(W::KIND);
+    application.types.add(&owner, "", Usage::State(W::STATE_VERSION), TypeForm::Stored(TypeProbe::of::<W>()));
+    application.types.add(&owner, "Change", Usage::Changes, TypeForm::Stored(TypeProbe::of::<W::Change>()));
+
     let node = application.node();
     let create = move || -> Box<dyn StateMachine> {
         Box::new(TypedStateMachine {

@@ -104,7 +104,7 @@ async fn rejection(cluster: &TestCluster, number: usize) -> String {
 #[track_caller]
 fn assert_names_remedies(error: &str, kind: &str) {
     assert!(error.contains("keep its old name"), "{error}");
-    assert!(error.contains(&format!(".removed_kind({kind:?})")), "{error}");
+    assert!(error.contains(&format!(".removed({kind:?})")), "{error}");
 }
 
 /// Returns what each node's health says about undeclared kinds, after its next search.

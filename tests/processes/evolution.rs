@@ -25,7 +25,10 @@ fn run_node(version: &str) {
         "plain" => shop::run::<shop::Plain>(),
         "noted" => shop::run::<shop::Noted>(),
         "texts" => shop::run::<shop::Texts>(),
-        "old depot" => collections::run(tumen::Builder::register::<collections::OldDepot>),
+        // The test rolls back to this version, which its cluster has never had.
+        "old depot" => {
+            collections::run(|node| node.register::<collections::OldDepot>().without_recorded_types());
+        }
         "new depot" => collections::run(tumen::Builder::register::<collections::NewDepot>),
         other => panic!("there is no version {other}"),
     }

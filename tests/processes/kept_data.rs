@@ -142,7 +142,7 @@ impl Bank {
         assert!(!self.wait_for_exit(number));
         let log = std::fs::read_to_string(self.log(number)).unwrap();
         assert!(log.contains("keep its old name"), "{log}");
-        assert!(log.contains("removed_kind"), "{log}");
+        assert!(log.contains(r#".removed("#), "{log}");
     }
 
     fn call(&self, path: &str, amount: u64) -> String {

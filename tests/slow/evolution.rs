@@ -187,7 +187,14 @@ impl<T: Item> Query<Read> for ByKey<T> {
     }
 }
 
-fn version<T: Item>(node: Builder) -> Builder {
+fn version<T: Item>(mut node: Builder) -> Builder {
+    for root in ["places", "by-key", "by-key.Change.Put.1"] {
+        for slot in ["field", "list", "map", "option", "payload.Ok"] {
+            node = node
+                .removed(format!("{root}.{slot}.removed"))
+                .removed(format!("{root}.{slot}.status.Unknown"));
+        }
+    }
     node.partitions(3)
         .entity::<Places<T>>(|e| e.handles::<Set>().handles::<Count>().queries::<Read>())
         .replicated::<ByKey<T>>(|w| w.handles::<Set>().handles::<Count>().queries::<Read>())
@@ -304,7 +311,8 @@ macro_rules! account {
 
         impl $name {
             fn register(node: Builder) -> Builder {
-                node.partitions(3).entity::<Self>(|e| e.handles::<Visit>())
+                // These versions leave the states that programs wrote before the cluster recorded names.
+                node.partitions(3).entity::<Self>(|e| e.handles::<Visit>()).without_recorded_types()
             }
         }
     };

@@ -123,7 +123,8 @@ impl NewShop {
 async fn a_rejection_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messages_wait() -> Result<()> {
     let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<NewShop>()).await;
     cluster.node(0).entity::<NewShop>("Item").fill().await?;
-    cluster.deploy(|node| node.partitions(1).register::<OldShop>());
+    // The cluster has never had this older version.
+    cluster.deploy(|node| node.partitions(1).register::<OldShop>().without_recorded_types());
     cluster.rolling_restart().await;
     for (step, text) in STEPS {
         let shop = cluster.node(0).entity::<OldShop>(format!("{step:?}"));

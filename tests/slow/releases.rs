@@ -137,12 +137,14 @@ impl Release {
             .fold(node, Builder::removed_kind);
         let node = kinds::register(node, &self.kinds);
         let node = self.desk.iter().fold(node, |node, desk| desk.register(node));
-        match self.shape {
+        let node = match self.shape {
             Shape::Plain => self.register_shape::<Plain>(node),
             Shape::Grown => self.register_shape::<Grown>(node),
             Shape::Renamed => self.register_shape::<Renamed>(node),
             Shape::Shrunk => self.register_shape::<Shrunk>(node),
-        }
+        };
+        // The shapes follow each other in any order, so that each meets the unknown data of all others.
+        node.without_recorded_types()
     }
 
     fn register_shape<A: Account>(&self, node: Builder) -> Builder {

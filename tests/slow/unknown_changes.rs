@@ -130,6 +130,8 @@ macro_rules! version {
             pub(super) fn register(node: Builder) -> Builder {
                 node.partitions(1)
                     .replicated::<Till>(|w| w.handles::<Commit>().handles::<Pad>().handles::<Waste>().queries::<Read>().backs_up())
+                    // The tests roll back to versions that their clusters have never had.
+                    .without_recorded_types()
             }
         }
     };

@@ -125,7 +125,7 @@ async fn health_counts_unreadable_entities_after_a_call_and_after_a_deploy() {
     impl Entity for Mended {
         const KIND: &'static str = "tags";
     }
-    cluster.deploy(|node| node.entity::<Mended>(|e| e));
+    cluster.deploy(|node| node.entity::<Mended>(|e| e).removed("tags.filter"));
     cluster.rolling_restart().await;
     assert_eq!(counted(&cluster).await, 0);
 }

@@ -168,7 +168,7 @@ async fn another_type_reads_the_right_value_or_none_and_a_rollback_finds_the_ori
             of_newer::write(&cluster.node(0), *place, *index).await.unwrap();
         }
 
-        cluster.deploy(of_older::setup);
+        cluster.deploy(|node| of_older::setup(node).without_recorded_types());
         restart_all(&cluster).await;
         let mut read = 0;
         for (place, index) in &cases {

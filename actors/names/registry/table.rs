@@ -19,6 +19,7 @@ mod records;
 mod sending;
 mod trees;
 mod watchers;
+mod work;
 
 use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
 use std::ops::{Bound, ControlFlow};

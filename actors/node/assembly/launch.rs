@@ -36,7 +36,7 @@ pub(super) async fn launch(
 ) -> Result<(), StartError> {
     if let Err(error) = kind_guard::check_disk(parts).await {
         parts.raft.stop().await;
-        return Err(StartError::Store(error.to_string()));
+        return Err(StartError::Store(error));
     }
 
     let reports = Arc::new(reports::partitions(parts));

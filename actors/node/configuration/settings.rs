@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use ractor::ActorCell;
 use tumen_core::ClusterName;
 use tumen_core::assignment::Strategy;
+use tumen_core::cluster::deploys::stored_names::ProgramNames;
 use tumen_core::cluster::health;
 use tumen_core::cluster::membership::gossip;
 use tumen_core::cluster::membership::labels::Labels;
@@ -75,8 +76,8 @@ pub struct Settings {
     pub weight: u32,
     /// True if the node only makes calls. It then ignores the settings for data, bootstrapping and children.
     pub is_caller: bool,
-    /// The names of the kinds that the program declares as removed.
-    pub removed_kinds: std::collections::BTreeSet<String>,
+    /// The names in the program's types, those of its jobs, and those that it declares as removed.
+    pub names: ProgramNames,
     /// The runtime on top of the kernel. Its [worker](Extension::worker_kind) must be among the node's kinds.
     pub extension: Option<Arc<dyn Extension>>,
     /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the

@@ -2,7 +2,7 @@
 //! the data of kinds that no member declares.
 //!
 //! ```text
-//!  start ─ its own disk agrees ─▶ connects ─ each peer with other kinds has reported ─▶ requests a lease ─▶ member
+//!  start ─ its own disk agrees ─▶ connects ─ each peer with other names has reported ─▶ requests a lease ─▶ member
 //!              └ `start` fails                    └ the node fails
 //! ```
 //!
@@ -23,6 +23,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
 use super::known_kinds::{KindReport, Memory};
+use super::name_guard::{self, Recorder};
 use crate::cluster::health_monitor::Source;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
@@ -39,11 +40,16 @@ enum Verdict {
     Accepted,
     /// A peer has not reported yet.
     Undecided,
-    Rejected(HiddenData),
+    Rejected(String),
 }
 
 /// Checks the program against this node's own disk, before the node connects to any other.
-pub(crate) async fn check_disk(parts: &NodeParts) -> Result<(), HiddenData> {
+pub(crate) async fn check_disk(parts: &NodeParts) -> Result<(), String> {
+    check_kinds_on_disk(parts).await.map_err(|error| error.to_string())?;
+    name_guard::check_disk(parts).await.map_err(|error| error.for_start())
+}
+
+async fn check_kinds_on_disk(parts: &NodeParts) -> Result<(), HiddenData> {
     let guard = &parts.kind_guard;
     let replication = &parts.runtime.replication;
     let stored = parts.raft.store().read(Keyspace::Node, MEMORY_KEY).ok().flatten();
@@ -88,6 +94,8 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     parts.members.sessions().subscribe("kind_guard", Arc::new(listener));
     let mut snapshots = parts.view.snapshots.subscribe();
     let mut reports = parts.kind_guard.reports.changes();
+    let mut name_reports = parts.kind_guard.names.reports.changes();
+    let mut recorder = Recorder::default();
     let mut ticks = maintenance_timer::Ticks::every(CHECK_EVERY);
 
     let mut undeclared = DataKinds::new();
@@ -97,6 +105,7 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
             _ = snapshots.changed() => true,
             () = sessions_changed.notified() => false,
             Some(_) = reports.recv() => false,
+            Some(_) = name_reports.recv() => false,
             _ = ticks.tick() => true,
         };
 
@@ -104,10 +113,15 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
         if !is_member(&parts)
             && let Verdict::Rejected(error) = verdict(&parts, &peers)
         {
-            return parts.lifecycle.spawn_fail(error.to_string());
+            return parts.lifecycle.spawn_fail(error);
         }
 
         let snapshot = parts.view.snapshots.newest();
+        if let Some(snapshot) = &snapshot {
+            recorder.remember(&parts, snapshot);
+        }
+        recorder.publish(&parts, snapshot.as_deref(), &peers);
+
         if is_search_due {
             undeclared = search_undeclared(&parts, snapshot.as_ref(), &undeclared).await;
         }
@@ -129,6 +143,17 @@ fn is_member(parts: &NodeParts) -> bool {
 
 /// Checks the program against what the connected nodes know.
 fn verdict(parts: &NodeParts, peers: &[Greeting]) -> Verdict {
+    match verdict_on_kinds(parts, peers) {
+        Verdict::Accepted => match name_guard::verdict(parts, peers) {
+            None => Verdict::Undecided,
+            Some(Ok(())) => Verdict::Accepted,
+            Some(Err(error)) => Verdict::Rejected(error.for_start()),
+        },
+        other => other,
+    }
+}
+
+fn verdict_on_kinds(parts: &NodeParts, peers: &[Greeting]) -> Verdict {
     let guard = &parts.kind_guard;
     let mut history = KindHistory { had: guard.had_in(parts.identity.cluster_id()), ..Default::default() };
     let mut is_complete = true;
@@ -147,7 +172,10 @@ fn verdict(parts: &NodeParts, peers: &[Greeting]) -> Verdict {
     if !is_complete {
         return Verdict::Undecided;
     }
-    guard.declared.check(&history).map_or_else(Verdict::Rejected, |()| Verdict::Accepted)
+    guard
+        .declared
+        .check(&history)
+        .map_or_else(|error| Verdict::Rejected(error.to_string()), |()| Verdict::Accepted)
 }
 
 /// Returns the kinds with data on this node that no member declares. `previous` is the last result.

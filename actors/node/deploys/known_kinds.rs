@@ -8,6 +8,7 @@ use tumen_core::cluster::deploys::stored_kinds::{DataKind, DataKinds, DeclaredKi
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot};
 
+use super::known_names::KnownNames;
 use crate::calls::Kinds;
 use crate::cluster::pubsub::Hub;
 use crate::node::configuration::settings::Settings;
@@ -18,6 +19,7 @@ pub(crate) struct KindGuard {
     pub(super) declared: DeclaredKinds,
     pub(super) reports: RetainedReport<KindReport>,
     pub(super) memory: Mutex<Memory>,
+    pub(super) names: KnownNames,
 }
 
 /// The kinds that one cluster has had.
@@ -40,7 +42,7 @@ pub(super) struct KindReport {
 
 impl KindGuard {
     pub(crate) fn new(settings: &Settings, kinds: &Kinds, hub: &Hub) -> Self {
-        let mut declared = DeclaredKinds { removed: settings.removed_kinds.clone(), ..Default::default() };
+        let mut declared = DeclaredKinds { removed: settings.names.removed.clone(), ..Default::default() };
         // A node that hosts no partitions can't hide their data.
         if settings.weight > 0 {
             let workers = kinds.iter().filter(|it| it.is_replicated() && !it.runs_entities());
@@ -48,7 +50,8 @@ impl KindGuard {
             let entities = settings.declared_in_extension().kinds;
             declared.registered.extend(entities.into_iter().map(|name| DataKind::Entity(name.to_owned())));
         }
-        Self { declared, reports: RetainedReport::new(hub, "stored-kinds"), memory: Mutex::default() }
+        let reports = RetainedReport::new(hub, "stored-kinds");
+        Self { declared, reports, memory: Mutex::default(), names: KnownNames::new(&settings.names, hub) }
     }
 
     /// The kinds that no member declares, and whose data any member stores.

@@ -39,6 +39,11 @@ pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         labels: settings.labels.clone(),
         own_lease: settings.own_lease,
         loopback: settings.listens_on,
-        facts: Some(NodeFacts { release, upgrade, chosen_mode }),
+        facts: Some(NodeFacts {
+            release,
+            upgrade,
+            chosen_mode,
+            names: serves.then(|| settings.names.hash()),
+        }),
     }
 }

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use tumen_core::cluster::deploys::stored_names::{NameRecord, ProgramNames};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
+use tumen_core::names::directories;
 use tumen_core::partitions::identity::LogPosition;
 
 use super::Runtime;
 use crate::node::arbiter::outage;
+use crate::node::deploys::name_guard;
 
 /// Why a node can't know whether the cluster has something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +70,23 @@ impl Runtime {
         } else {
             Err(Uninformed::Loading)
         }
+    }
+
+    /// Returns whether the singletons, jobs and sets of this node's program may run. `None`: the node doesn't know the name
+    /// directories yet. If the program seems to have renamed one that has state, the node fails.
+    pub fn accepts_work(&self) -> Option<bool> {
+        let has_loaded = |id| matches!(self.check_directories(&[id]), Ok(()) | Err(Uninformed::Lost(_)));
+        name_guard::check_work(&self.parts, || directories().all(has_loaded))
+    }
+
+    /// Returns the names that the programs of this node's cluster have had.
+    pub fn name_record(&self) -> NameRecord {
+        name_guard::record_of(&self.parts)
+    }
+
+    /// Returns the names in this node's program.
+    pub fn program_names(&self) -> &ProgramNames {
+        name_guard::program_of(&self.parts)
     }
 
     /// Returns whether this node has begun the last step of its stop, in which it delivers no messages.

@@ -20,7 +20,7 @@ const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encodi
 const ACTORS_ORDER: &str = "task striped actor_port maintenance_timer log_limit subscription restore_pause node_supervisor crashes trace caller overload call_chain \
                             usage supervision transport cluster alarm tasks streams calls replication partitions extension names topics node";
 
-const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
+const SRC_ORDER: &str = "text https address error audit arbiter config telemetry schema message stored_state collections index_values json \
                          methods timers entity_kinds logs health reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing prelude __private __cli";
 

@@ -71,14 +71,30 @@ impl fmt::Display for DataKind {
     }
 }
 
-/// Returns whether a node that wants to join has to hear from a peer first, because it may have a kind that the peer
-/// doesn't have. Both nodes reach the same result.
+impl NodeInfo {
+    /// Returns whether the node has kinds of entities that its announcement doesn't list.
+    pub fn has_unlisted_entities(&self) -> bool {
+        self.hosts_worker(WORKER_KIND) && self.listed_entities().is_none()
+    }
+}
+
+/// Returns whether both nodes announce the hash of their [names](super::stored_names), and the hashes differ.
+pub fn have_different_names(one: &NodeInfo, other: &NodeInfo) -> bool {
+    let names_of = |node: &NodeInfo| node.facts()?.names;
+    names_of(one).zip(names_of(other)).is_some_and(|(one, other)| one != other)
+}
+
+/// Returns whether a node that wants to join has to hear from a peer first, because it may have a kind or a name that the
+/// peer doesn't have. Both nodes reach the same result.
 pub fn must_consult(joining: &NodeInfo, peer: &NodeInfo) -> bool {
+    if have_different_names(joining, peer) {
+        return true;
+    }
     if joining.weight == 0 || peer.weight == 0 {
         return false;
     }
-    let has_unlisted_entities = joining.hosts_worker(WORKER_KIND) && joining.listed_entities().is_none();
-    has_unlisted_entities || !DataKind::announced_by(joining).is_subset(&DataKind::announced_by(peer))
+    joining.has_unlisted_entities()
+        || !DataKind::announced_by(joining).is_subset(&DataKind::announced_by(peer))
 }
 
 /// What one or more nodes know about the kinds of their cluster.
@@ -127,7 +143,7 @@ impl fmt::Display for HiddenData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |kinds: &[DataKind]| Vec::from_iter(kinds.iter().map(ToString::to_string)).join(" and ");
         let declarations: String =
-            self.missing.iter().map(|kind| format!(".removed_kind({:?})", kind.name())).collect();
+            self.missing.iter().map(|kind| format!(".removed({:?})", kind.name())).collect();
         write!(
             f,
             "the cluster stores data of {}, which this program doesn't register, and has never had {}, which would \
@@ -175,7 +191,7 @@ mod tests {
         let mut program = program(&["customer"]);
         program.removed.insert("cart".into());
         let error = program.check(&history).unwrap_err().to_string();
-        assert!(error.contains(r#"add `.removed_kind("account")` to"#), "{error}");
+        assert!(error.contains(r#"add `.removed("account")` to"#), "{error}");
 
         program.removed.insert("account".into());
         assert_eq!(program.check(&history), Ok(()));

@@ -10,6 +10,7 @@ use crate::fields::{self, Field, Unknown};
 const RELEASE: Field = Field::optional(1);
 const UPGRADES_MANUALLY: Field = Field::optional(2);
 const CHOSEN_MODE: Field = Field::optional(3);
+const NAMES: Field = Field::optional(4);
 
 /// The modes, at the index with which they are sent.
 const MODES: [Mode; 3] = [Mode::Async, Mode::Sync, Mode::Strong];
@@ -23,6 +24,8 @@ pub struct NodeFacts {
     pub upgrade: UpgradePolicy,
     /// The mode that the node's settings choose. `None`: the node takes the default.
     pub chosen_mode: Option<Mode>,
+    /// The hash of the [names](crate::cluster::deploys::stored_names) in its program. `None` for a caller, and for 0.2.0.
+    pub names: Option<u64>,
 }
 
 impl NodeFacts {
@@ -35,18 +38,22 @@ impl NodeFacts {
         if let Some(index) = MODES.iter().position(|mode| Some(*mode) == self.chosen_mode) {
             CHOSEN_MODE.put_number(index as u64, &mut list);
         }
+        if let Some(hash) = self.names {
+            NAMES.put_number(hash, &mut list);
+        }
         Unknown::NONE.end_list(&mut list);
         list
     }
 
     pub(crate) fn decode(mut list: &[u8]) -> Option<Self> {
-        let ([release, manual, mode], _) =
-            fields::read(&mut list, [RELEASE, UPGRADES_MANUALLY, CHOSEN_MODE]).ok()?;
+        let ([release, manual, mode, names], _) =
+            fields::read(&mut list, [RELEASE, UPGRADES_MANUALLY, CHOSEN_MODE, NAMES]).ok()?;
         let mode = mode.and_then(|value| fields::number(value).ok());
         Some(Self {
             release: Release::from_number(fields::number(release?).ok()?),
             upgrade: if manual.is_some() { UpgradePolicy::Manual } else { UpgradePolicy::Auto },
             chosen_mode: mode.and_then(|index| MODES.get(usize::try_from(index).ok()?).copied()),
+            names: names.and_then(|value| fields::number(value).ok()),
         })
     }
 }
@@ -61,8 +68,14 @@ mod tests {
             release: Release::V0_2_0,
             upgrade: UpgradePolicy::Manual,
             chosen_mode: Some(Mode::Async),
+            names: None,
         };
         let bytes = [1, 2, 0xd0, 0x07, 2, 0, 3, 0, 0];
+        assert_eq!(facts.encode(), bytes[..]);
+        assert_eq!(NodeFacts::decode(&bytes), Some(facts.clone()));
+
+        let facts = NodeFacts { names: Some(7), ..facts };
+        let bytes = [1, 2, 0xd0, 0x07, 2, 0, 3, 0, 4, 1, 7, 0];
         assert_eq!(facts.encode(), bytes[..]);
         assert_eq!(NodeFacts::decode(&bytes), Some(facts));
     }
@@ -74,8 +87,12 @@ mod tests {
         Field::optional(99).put(b"later", &mut list);
         Unknown::NONE.end_list(&mut list);
 
-        let expected =
-            NodeFacts { release: Release::CURRENT, upgrade: UpgradePolicy::Auto, chosen_mode: None };
+        let expected = NodeFacts {
+            release: Release::CURRENT,
+            upgrade: UpgradePolicy::Auto,
+            chosen_mode: None,
+            names: None,
+        };
         assert_eq!(NodeFacts::decode(&list), Some(expected));
     }
 }

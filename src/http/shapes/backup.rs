@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 pub use tumen_core::cluster::backup::restore::Stage as RestoreStage;
+use tumen_core::cluster::deploys::stored_names::{NameRecord, ProgramNames};
 
 /// Response to `GET /backup`: the data that can be backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +113,17 @@ pub struct LastBackup {
 pub struct BackupSettings {
     /// The cluster's settings, by name. A restore compares these settings, but doesn't change any.
     pub settings: BTreeMap<String, String>,
+}
+
+/// Additional fields in the response to `GET /backup`: the names of fields, variants and parameters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupNames {
+    /// The names that the cluster's programs have had. A backup contains them.
+    pub recorded_names: NameRecord,
+    /// The names of the responding node's program. A restore checks them against those of the backup.
+    pub program_names: ProgramNames,
 }
 
 /// An additional field in the response to `GET /restore`, and the body of `PUT /restore/missing`.

@@ -13,6 +13,7 @@ use tumen_actors::crashes::build_id;
 use tumen_actors::task;
 use tumen_core::names::children::commands::MemberFacts;
 use tumen_core::names::children::declared::{DeclaredWork, Facts, Program, Programs, Reconciler, Step};
+use tumen_core::names::children::shards;
 use tumen_core::names::{Name, Reason};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 use tumen_core::wire::stable_hash;
@@ -147,11 +148,18 @@ impl Declarations {
     /// Returns the next step for a name. See [`Facts::leads_in`].
     pub(crate) fn review(&self, name: &Name, survey: &Survey, leads_in: Option<Version>) -> Step {
         let runtime = self.cluster.runtime();
+        // A name that was renamed by mistake must not start from nothing.
+        let table = runtime.names().table();
+        let is_new = || table.declaration(name).is_none() && shards::Record::read(table, name).is_none();
+        if self.own.work.contains_key(name) && runtime.accepts_work() != Some(true) && is_new() {
+            return Step::Follow;
+        }
+
         let facts = Facts {
             now: runtime.lease_guard().now(),
             node: &self.own.boot,
             leads_in,
-            records: runtime.names().table(),
+            records: table,
             programs: &survey.programs,
             members: &survey.members,
             is_restoring: runtime.lease_guard().restore_pause().blocks_timers(),
@@ -176,9 +184,16 @@ impl Declarations {
     }
 
     /// Waits until messages to the builder's singletons find their names. A stalled directory must not keep the program from
-    /// running.
-    pub(crate) async fn wait_for_names(&self) {
+    /// running. Returns false if the node has rejected the program's declarations.
+    pub(crate) async fn wait_for_names(&self) -> bool {
         let deadline = Instant::now() + NAMES_WITHIN;
+        while Instant::now() < deadline && self.cluster.runtime().accepts_work().is_none() {
+            tokio::time::sleep(CHECK_NAMES_EVERY).await;
+        }
+        if self.cluster.runtime().accepts_work() == Some(false) {
+            return false;
+        }
+
         let names = self.cluster.runtime().names();
         let is_awaited = |name: &Name| {
             names.table().claim(name).is_none()
@@ -191,5 +206,6 @@ impl Declarations {
                 tokio::time::sleep(CHECK_NAMES_EVERY).await;
             }
         }
+        true
     }
 }

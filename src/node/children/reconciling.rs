@@ -135,6 +135,8 @@ impl Reviews<'_> {
 
     fn review_all(&mut self) {
         let Some(snapshot) = self.node.snapshot() else { return self.reported.clear() };
+        // A node that leads no directory has to check its program too.
+        self.node.runtime().accepts_work();
         let survey = self.declarations.survey();
         let declares_any = survey.programs.known.iter().any(|program| !program.work.is_empty());
         if declares_any != self.exits.is_some() {

@@ -179,7 +179,8 @@ async fn refused_of(cases: impl Iterator<Item = Case>, job: fn(u64) -> Value) ->
         call(*key, &moves).await.unwrap();
         model.play(moves).await.unwrap();
     }
-    redeploy(&cluster, version::<OldJob>).await;
+    // The cluster has never had this older version.
+    redeploy(&cluster, |node| version::<OldJob>(node).without_recorded_types()).await;
     let mut refused = Vec::new();
     for (key, (case, model)) in &mut all {
         for moves in &case.calls {

@@ -98,7 +98,9 @@ async fn a_new_start_that_cannot_read_the_events_gives_the_state() {
     wallet("erased-before").book(Refunded(-2)).await.unwrap();
     wallet("erased-before").erase().await.unwrap();
 
-    recreate(&cluster, first::program(&table)).await;
+    // The cluster has never had this older version.
+    let older = first::program(&table);
+    recreate(&cluster, move |node| older(node).without_recorded_types()).await;
     cluster.node(0).entity::<first::Wallet>("erased-after").erase().await.unwrap();
     *table.0.lock() = rows;
     sleep(5 * SECOND).await;

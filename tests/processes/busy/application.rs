@@ -243,7 +243,9 @@ pub(super) fn run_node(_: &str) {
                 .own_arbiter(FileArbiter { path: "record".into(), outage })
                 .arbiter_may_lose_data(true);
         }
-        let node = builder.register::<Tally>().singleton_task("job", run_job).start().await.unwrap();
+        // Tracing the names of `Tally` would block the start in `load_slowly`.
+        let builder = builder.register::<Tally>().without_recorded_types();
+        let node = builder.singleton_task("job", run_job).start().await.unwrap();
 
         let runtime = Handle::current();
         thread::spawn(move || apply_load(&runtime));

@@ -179,6 +179,7 @@ pub fn run<I: Item>() {
         let node = Node::builder("shop", "nameless").partitions(2).replication(3).mode(Mode::Sync);
         // On a loaded machine a healthy node may be silent for longer than a short lease.
         let node = node.bootstrap_expect(3).set("lease", "5s").env();
+        let node = node.removed("shop.items.note").removed("shop.Change.item.note").removed("shop.add.note");
         let node = node.replicated::<Shop<I>>(|shop| shop.handles::<I::Add>()).start().await.unwrap();
         let asked = node.clone();
         let runtime = tokio::runtime::Handle::current();

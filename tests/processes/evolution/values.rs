@@ -80,7 +80,8 @@ async fn use_table(node: &Node, words: &[&str]) -> Result<String> {
 
 fn run_node(version: &str) {
     match version {
-        "first" => serve(|node| node.register::<first::Member>(), first::respond),
+        // The test rolls back to this version, which its cluster has never had.
+        "first" => serve(|node| node.register::<first::Member>().without_recorded_types(), first::respond),
         "second" => serve(|node| node.register::<second::Member>(), second::respond),
         _ => serve(|node| node.partitions(1).register::<Table>(), use_table),
     }

@@ -60,7 +60,7 @@ async fn a_vec_becomes_a_list_in_two_deploys_that_can_be_taken_back() -> Result<
     let cluster = TestCluster::new(3).seed(1).start(move |node| plain(node.partitions(3))).await;
     let mut said = Vec::<String>::new();
     for version in [reading, plain, reading, moving, reading, moving] {
-        cluster.deploy(move |node| version(node.partitions(3)));
+        cluster.deploy(move |node| version(node.partitions(3)).removed("room.say.loud"));
         for number in 0..3 {
             cluster.restart(number).await;
             cluster.settle().await;
@@ -181,7 +181,10 @@ async fn converted_items_keep_unknown_fields_and_lose_those_that_are_declared_as
     let cluster = TestCluster::new(1).seed(1).disks().start(Builder::register::<OldBin>).await;
     let ask = async |request: &str| crate::http_client::http(&cluster, 0, request, &[], "").await;
     let filled = ask("POST /entities/bin/a/fill").await;
-    redeploy(&cluster, Builder::register::<Bin>).await;
+    redeploy(&cluster, |node| {
+        node.register::<Bin>().set("removed", "bin.deque.kept,bin.hashed.kept,bin.list.kept")
+    })
+    .await;
     assert_eq!(ask("POST /entities/bin/a/fill").await, filled, "a renamed method keeps its route");
     let shown: serde_json::Value = serde_json::from_str(&ask("GET /state/entities/bin/a").await.1).unwrap();
     let item = |n: u8| json!({ "n": n, "kept": n });

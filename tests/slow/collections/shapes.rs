@@ -128,6 +128,6 @@ async fn a_state_is_either_rejected_or_shown_and_exported_whole() {
     }
     assert_shown(&cluster, &states).await;
 
-    redeploy(&cluster, Builder::register::<Bare>).await;
+    redeploy(&cluster, |node| node.register::<Bare>().removed("holder.shape")).await;
     assert_shown(&cluster, &states).await;
 }

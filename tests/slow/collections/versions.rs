@@ -90,7 +90,8 @@ impl EntityAsyncQuery<Show> for Second {
 async fn a_vec_becomes_a_list_and_an_older_version_keeps_what_it_does_not_know() {
     let cluster =
         TestCluster::new(2).seed(1).start(|node| node.entity::<Plain>(|e| e.handles::<Say>())).await;
-    let first = |node: Builder| node.entity::<First>(|e| e.handles::<Say>());
+    // The cluster has never had this older version.
+    let first = |node: Builder| node.entity::<First>(|e| e.handles::<Say>()).without_recorded_types();
     let second = |node: Builder| node.entity::<Second>(|e| e.handles::<Say>().queries::<Show>());
     cluster.node(0).entity::<Plain>("a").call(Say("1".into())).await.unwrap();
     cluster.add_node().await;

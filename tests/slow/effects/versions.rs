@@ -35,7 +35,7 @@ async fn a_renamed_effect_continues_and_an_unknown_one_waits_for_its_version() {
     order(&cluster, 1).place(vec![Card::Hangs]).await.unwrap();
     sleep(SECOND).await;
     let provided = bank.clone();
-    cluster.deploy(move |node| node.provide(provided.clone()).register::<Next>());
+    cluster.deploy(move |node| node.provide(provided.clone()).register::<Next>().removed("order.ids"));
     cluster.rolling_restart().await;
     cluster.advance(7200 * SECOND).await;
     assert_eq!(order(&cluster, 1).results().await.unwrap(), ["Hangs tip 5 in attempt 2"]);

@@ -47,7 +47,7 @@ version!(OtherSteps { total += 3, counter += 2, third += 1 });
 
 const VERSIONS: [fn(tumen::Builder) -> tumen::Builder; 3] = [
     |node| node.partitions(4).register::<First>(),
-    |node| node.partitions(4).register::<WithCounter>(),
+    |node| node.partitions(4).register::<WithCounter>().removed("tally.third"),
     |node| node.partitions(4).register::<OtherSteps>(),
 ];
 

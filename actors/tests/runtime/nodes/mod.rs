@@ -106,7 +106,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         weight: 100,
         is_caller: false,
         credentials: None,
-        removed_kinds: Default::default(),
+        names: Default::default(),
         extension: None,
         supervisor: None,
         groups: vec![(GroupId::Users, spec)],

@@ -27,6 +27,7 @@ use tumen::__cli::shapes::MissingData;
 use tumen::__cli::text::{self, TextError};
 use tumen_actors::durable;
 use tumen_actors::private_files;
+use tumen_core::cluster::deploys::stored_names::NameRecord;
 
 use super::create::{bar, now_ms};
 use crate::commands::client::CliError;
@@ -64,6 +65,9 @@ pub(crate) struct Manifest {
     /// The cluster's settings by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) settings: BTreeMap<String, String>,
+    /// The names in the types of the cluster's programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) names: Option<NameRecord>,
     /// `true` if all records show the same moment. Otherwise each shows some moment between the start and the end.
     #[serde(default)]
     pub(crate) is_one_moment: bool,

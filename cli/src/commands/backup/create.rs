@@ -15,8 +15,9 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 use tumen::__cli::shapes::{
-    BackupContents, BackupSettings, CompleteBackup, LastBackup, MissingData, UnregisteredKinds,
+    BackupContents, BackupNames, BackupSettings, CompleteBackup, LastBackup, MissingData, UnregisteredKinds,
 };
+use tumen_core::cluster::deploys::stored_names::NameRecord;
 
 use self::reading::{Reader, Target};
 pub(crate) use self::reading::{in_parallel, read_records};
@@ -84,7 +85,10 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     let manifest = create(&args.dir, args.common.json, |archive| {
         let mut written = write_with_retries(client, args, contents, archive)?;
         add_unregistered(client, &mut written)?;
-        Ok(Manifest { settings, ..written })
+        // This comes last, because a deploy may add names during the backup.
+        let recorded = client.get::<BackupNames>("/backup")?.value.recorded_names;
+        let names = (recorded != NameRecord::default()).then_some(recorded);
+        Ok(Manifest { settings, names, ..written })
     })?;
 
     if !args.record_later

@@ -23,7 +23,8 @@ use indicatif::{HumanCount, ProgressBar};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tumen::__cli::shapes::{
-    BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored, UnfinishedRestore,
+    BackupKind, BackupNames, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored,
+    UnfinishedRestore,
 };
 use tumen::admin::MessageBacklog;
 use tumen_core::cluster::backup::restore::AWAITED;
@@ -168,6 +169,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_without(&args.without, &Vec::from_iter(known))?;
 
     archive.check_all()?;
+    check_names(client, &archive, &args.without)?;
     if args.entity.is_some() || !args.partition.is_empty() {
         check_not_awaited(client)?;
     }
@@ -499,6 +501,19 @@ fn check_no_messages(client: &Client) -> Result<(), CliError> {
         "the entities of this cluster send messages ({waiting} wait, {delayed} are delayed, {dead} are dead letters), which \
          would count twice for restored entities. Nothing was changed. --drop-messages replaces them by those of the backup"
     )))
+}
+
+/// Checks that the cluster's program has the fields and variants of the backup's data.
+fn check_names(client: &Client, archive: &Archive, without: &[String]) -> Result<(), CliError> {
+    let Some(backup) = &archive.manifest.names else { return Ok(()) };
+    let BackupNames { recorded_names, mut program_names, .. } = client.get("/backup")?.value;
+    program_names.types.retain(|(root, _)| !without.iter().any(|kind| kind == root.owner.name()));
+    program_names.check_backup(backup, &recorded_names).map_err(|err| {
+        CliError::Backup(format!(
+            "the cluster's program would misread this backup, so nothing was restored. {err} Then restart the nodes, and \
+             repeat the restore"
+        ))
+    })
 }
 
 /// Checks that the cluster hosts all kinds of workers whose state is in the backup.

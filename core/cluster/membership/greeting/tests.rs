@@ -45,7 +45,12 @@ fn greeting(node: &str, boot: u64) -> Greeting {
 
 /// Returns the services of a node of this release. A node of 0.1.14 names none.
 fn services(release: Option<Release>) -> Vec<String> {
-    let facts = release.map(|release| NodeFacts { release, upgrade: UpgradePolicy::Auto, chosen_mode: None });
+    let facts = release.map(|release| NodeFacts {
+        release,
+        upgrade: UpgradePolicy::Auto,
+        chosen_mode: None,
+        names: None,
+    });
     Announcement { workers: vec![Kind::new("cart").unwrap()], facts, ..Announcement::default() }
         .into_services()
 }

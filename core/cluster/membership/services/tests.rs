@@ -38,7 +38,12 @@ fn an_announcement_keeps_its_spelling() {
         labels: labels.clone(),
         own_lease: Some(Duration::from_secs(2)),
         loopback: Some(Loopback(0xab)),
-        facts: Some(NodeFacts { release: Release::V0_2_0, upgrade: UpgradePolicy::Auto, chosen_mode: None }),
+        facts: Some(NodeFacts {
+            release: Release::V0_2_0,
+            upgrade: UpgradePolicy::Auto,
+            chosen_mode: None,
+            names: None,
+        }),
     });
     Mark::LeaseRecorded.add_to(&mut info);
     let features = Announcement::default().into_services();

@@ -171,7 +171,7 @@ impl World {
     pub(crate) fn start(&mut self, n: usize) -> NodeBoot {
         self.boots += 1;
         let Config { release, upgrade, chosen_mode, .. } = self.config;
-        let facts = Some(NodeFacts { release, upgrade, chosen_mode });
+        let facts = Some(NodeFacts { release, upgrade, chosen_mode, names: None });
         let info = NodeInfo {
             id: NodeBoot::new(name(n), Boot(self.boots)),
             address: format!("127.0.0.1:{}", 7000 + n),

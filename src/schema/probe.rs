@@ -21,6 +21,7 @@ pub(super) enum Step {
     /// The content of an option or a newtype.
     Inner,
     Element(usize),
+    MapKey,
     MapValue,
     Field(&'static str),
     /// Supplies a struct with only the fields that the remaining steps give.
@@ -61,6 +62,13 @@ pub(super) struct Request {
     pub(super) shape: Shape,
     /// Rust type of the visitor. Unlike serde's names, it differs between modules and between generic arguments.
     visitor: &'static str,
+}
+
+impl Request {
+    /// True if it comes from a collection whose items are stored outside of the state.
+    pub(super) fn is_collection(&self) -> bool {
+        self.visitor.starts_with("tumen::collections::")
+    }
 }
 
 /// The end of a probe.
@@ -135,10 +143,10 @@ impl Probe<'_> {
     }
 
     fn entries<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
-        let (Step::MapValue, rest) = self.next(shape, type_name::<V>())? else {
+        let (step @ (Step::MapKey | Step::MapValue), rest) = self.next(shape, type_name::<V>())? else {
             return Err(ProbeOutcome::Unknown);
         };
-        visitor.visit_map(MapValue(Some(rest)))
+        visitor.visit_map(MapEntry { step, rest: Some(rest) })
     }
 
     fn fields<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
@@ -215,10 +223,13 @@ impl<'de> SeqAccess<'de> for Elements<'_> {
     }
 }
 
-/// The value of a map's entry. A visitor that reads the key first, as for `flatten`, may choose the value's type by it.
-struct MapValue<'a>(Option<Probe<'a>>);
+/// The key or the value of a map's entry. A visitor that reads the key first, as for `flatten`, may choose the value's type by it.
+struct MapEntry<'a> {
+    step: Step,
+    rest: Option<Probe<'a>>,
+}
 
-impl<'de> MapAccess<'de> for MapValue<'_> {
+impl<'de> MapAccess<'de> for MapEntry<'_> {
     type Error = ProbeOutcome;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, _: K) -> Result<Option<K::Value>, ProbeOutcome> {
@@ -231,11 +242,16 @@ impl<'de> MapAccess<'de> for MapValue<'_> {
 
     fn next_entry_seed<K: DeserializeSeed<'de>, S: DeserializeSeed<'de>>(
         &mut self,
-        _: K,
-        seed: S,
+        key: K,
+        value: S,
     ) -> Result<Option<(K::Value, S::Value)>, ProbeOutcome> {
-        let Some(rest) = self.0.take() else { return Ok(None) };
-        Err(seed.deserialize(rest).err().unwrap_or(ProbeOutcome::Unknown))
+        let Some(rest) = self.rest.take() else { return Ok(None) };
+        let outcome = if self.step == Step::MapKey {
+            key.deserialize(rest).err()
+        } else {
+            value.deserialize(rest).err()
+        };
+        Err(outcome.unwrap_or(ProbeOutcome::Unknown))
     }
 }
 

@@ -4,6 +4,7 @@
 //! A field is required if the type reports it as missing. A type that accepts any form of input
 //! (`untagged`, `tag`) gets the schema that allows everything, and so does a type within itself.
 
+pub(crate) mod names;
 mod probe;
 mod sample;
 
@@ -20,21 +21,19 @@ const PROBES_MAX: usize = 10_000;
 const UNKNOWN_VARIANT: &str = "\0";
 
 /// The description of a type.
-pub(super) struct Schema {
-    pub(super) json: Value,
+pub(crate) struct Schema {
+    pub(crate) json: Value,
     /// True if the type contains itself through options and newtypes alone, as `struct Depth(Option<Box<Depth>>)` does. A JSON
     /// parser then recurses without reading input, until its stack overflows.
-    pub(super) is_endless: bool,
+    pub(crate) is_endless: bool,
 }
 
-pub(super) fn of<T: DeserializeOwned>() -> Schema {
+pub(crate) fn of<T: DeserializeOwned>() -> Schema {
     of_any(probe::follow::<T>)
 }
 
 fn of_any(follow: fn(&[Step]) -> ProbeOutcome) -> Schema {
-    let path = Vec::new();
-    let outer = Vec::new();
-    let mut walk = Walk { follow, path, outer, probes: 0, is_endless: false };
+    let mut walk = Walk::new(follow);
     let request = walk.request(None);
     Schema { json: walk.describe(request), is_endless: walk.is_endless }
 }
@@ -50,6 +49,10 @@ struct Walk {
 }
 
 impl Walk {
+    const fn new(follow: fn(&[Step]) -> ProbeOutcome) -> Self {
+        Self { follow, path: Vec::new(), outer: Vec::new(), probes: 0, is_endless: false }
+    }
+
     /// Describes the place at the end of the path.
     fn describe(&mut self, request: Option<Request>) -> Value {
         let Some(request) = request else { return json!({}) };
