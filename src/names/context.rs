@@ -4,7 +4,6 @@ use std::any::TypeId;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -19,6 +18,7 @@ use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::Reply;
 
 use super::child::Receive;
+use super::saved::Saves;
 use super::schedules::Schedules;
 use crate::error::Result;
 use crate::message::plain::{ReplyWay, take_message};
@@ -47,8 +47,7 @@ pub struct ChildContext<C> {
     pub(crate) timers: Timers,
     pub(crate) replies: Replies,
     pub(super) schedules: Schedules,
-    /// Number of saves that this instance has begun.
-    pub(super) saves: Arc<AtomicU64>,
+    pub(super) saves: Arc<Saves>,
     reported_load: Option<Box<ReportedLoad>>,
     child: PhantomData<fn(&mut C)>,
 }

@@ -1,9 +1,11 @@
 //! The state that a child saves for its next instances.
 
+use std::any::type_name;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
@@ -11,7 +13,10 @@ use tumen_actors::supervision::ActorLimit;
 #[cfg(feature = "testing")]
 use tumen_actors::supervision::Loss;
 use tumen_actors::tasks::Tasks;
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::deploys::stored_names::{Misreading, SavedValue};
 use tumen_core::encoding;
+use tumen_core::encoding::type_names::TypeNames;
 use tumen_core::names::children::saved::Saved;
 use tumen_core::names::registry::directory::{Refused, VALUE_LEN_MAX};
 use tumen_core::names::registry::request::Request;
@@ -20,6 +25,7 @@ use tumen_core::names::{ActorAddress, FencingToken, Name};
 use super::ChildContext;
 use crate::error::{Error, Result};
 use crate::node::Node;
+use crate::schema::names::TypeProbe;
 
 /// A handle that lets a task or a ractor actor access the saved state of one instance of a child. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -28,8 +34,17 @@ pub struct SavedState {
     name: Name,
     number: FencingToken,
     holder: ActorAddress,
-    saves: Arc<AtomicU64>,
+    saves: Arc<Saves>,
     tasks: Tasks,
+}
+
+/// What the handles of one instance share.
+#[derive(Debug, Default)]
+pub(super) struct Saves {
+    /// Number of saves that the instance has begun.
+    count: AtomicU64,
+    /// The last type that was saved or read, with its names.
+    traced: Mutex<Option<(&'static str, Arc<TypeNames>)>>,
 }
 
 /// # Saved state
@@ -97,7 +112,9 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// The saved state is not a `T`.
+    /// The saved state is not a `T`. Or `T` seems to have renamed a field, because it has a new name, and doesn't have one of
+    /// the type that saved the state. If you have removed that one, declare it with
+    /// [`Builder::removed`](crate::Builder::removed).
     pub fn saved<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         self.saved_state().get()
     }
@@ -121,30 +138,52 @@ impl SavedState {
     /// # Errors
     /// As [`ChildContext::save`].
     pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
-        let encoded =
-            encoding::store(state).map_err(|err| format!("it {err}")).and_then(|changed| {
-                match self.node.names().table().saved_state(&self.name) {
-                    Some(stored) if encoding::decode::<T>(&stored).is_ok() => {
-                        encoding::keep_unknown(&stored, changed, encoding::rewrite::<T>)
-                            .map_err(|err| err.to_string())
-                    }
-                    _ => Ok(changed),
-                }
-            });
-        let sequence = self.saves.fetch_add(1, Ordering::Relaxed);
+        let encoded = encoding::store(state).map_err(|err| format!("it {err}")).and_then(|mut changed| {
+            let stored = self.node.names().table().saved_state(&self.name).unwrap_or_default();
+            let SavedValue { versions, value } = SavedValue::read(&stored);
+            if encoding::decode::<T>(value).is_ok() {
+                let kept = encoding::keep_unknown(value, changed, encoding::rewrite::<T>);
+                changed = kept.map_err(|err| err.to_string())?;
+            }
+            if self.node.snapshot().is_some_and(|snapshot| snapshot.is_at(Release::V0_3_0)) {
+                changed =
+                    SavedValue { versions, value: &changed }.write(&self.names_of::<T>(), VALUE_LEN_MAX);
+            }
+            Ok(changed)
+        });
+        let sequence = self.saves.count.fetch_add(1, Ordering::Relaxed);
         Box::pin(self.clone().send(encoded, sequence))
     }
 
     /// See [`ChildContext::saved`].
     ///
     /// # Errors
-    /// The saved state is not a `T`.
+    /// As [`ChildContext::saved`].
     pub fn get<T: DeserializeOwned>(&self) -> Result<Option<T>> {
-        let stored = self.node.names().table().saved_state(&self.name);
-        let state = stored.map(|stored| encoding::decode(&stored)).transpose();
-        state.map_err(|err| {
+        let Some(stored) = self.node.names().table().saved_state(&self.name) else { return Ok(None) };
+        let unreadable = |err: &dyn std::fmt::Display| {
             Error::runtime_rejection(format!("the saved state of {} cannot be read: {err}", self.name))
-        })
+        };
+        let saved = SavedValue::read(&stored);
+        self.check_names(&saved, &self.names_of::<T>()).map_err(|err| unreadable(&err))?;
+        encoding::decode(saved.value).map(Some).map_err(|err| unreadable(&err))
+    }
+
+    fn names_of<T: DeserializeOwned>(&self) -> Arc<TypeNames> {
+        let mut traced = self.saves.traced.lock();
+        traced.take_if(|(name, _)| *name != type_name::<T>());
+        let trace = || (type_name::<T>(), Arc::new(TypeProbe::of::<T>().trace(false).into_names()));
+        Arc::clone(&traced.get_or_insert_with(trace).1)
+    }
+
+    fn check_names(&self, saved: &SavedValue<'_>, names: &TypeNames) -> Result<(), Misreading> {
+        if saved.versions.contains(names) {
+            return Ok(());
+        }
+        let claim = self.node.names().table().claim(&self.name);
+        let kind = claim.and_then(|claim| Some(claim.child()?.spec.kind.to_string()));
+        let label = kind.unwrap_or_else(|| self.name.to_string());
+        saved.check(&label, names, &self.node.runtime().program_names().removed)
     }
 
     async fn send(self, encoded: Result<Vec<u8>, String>, sequence: u64) -> Result<()> {

@@ -11,6 +11,7 @@
 
 mod misreading;
 mod record;
+mod saved;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use self::misreading::Finding;
 pub use self::misreading::Misreading;
 pub use self::record::{NameRecord, Versions};
+pub use self::saved::SavedValue;
 use super::stored_kinds::{DataKind, DataKinds};
 use crate::encoding::encode;
 use crate::encoding::type_names::TypeNames;

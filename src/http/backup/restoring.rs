@@ -5,6 +5,7 @@ use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::trees::WantedChild;
+use tumen_core::cluster::deploys::stored_names::SavedValue;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
 use tumen_core::names::children::declared::pause::Paused;
 use tumen_core::names::children::ending::Register;
@@ -244,8 +245,10 @@ async fn restore_meta(
     }
 
     // The rest of a saved state's record describes its writer.
-    let content =
-        |value: &Bytes| Saved::decode(&key, value).map_or_else(|| value.clone(), |saved| saved.state);
+    let content = |value: &Bytes| match Saved::decode(&key, value) {
+        Some(Saved { state, .. }) => state.slice_ref(SavedValue::read(&state).value),
+        None => value.clone(),
+    };
     let present = match node.names().meta(&key) {
         None => PresentValue::Nothing,
         Some(found) if content(&found.value) == content(&value) => PresentValue::Same,

@@ -90,3 +90,17 @@ fn a_backup_is_checked_unless_the_cluster_has_had_its_version() {
     assert_eq!(renamed.check_backup(&backup, &backup), Ok(()));
     assert_eq!(program(".balance .note", &[]).check_backup(&backup, &NameRecord::default()), Ok(()));
 }
+
+#[test]
+fn a_saved_state_rejects_only_a_type_that_both_drops_and_brings_a_name() {
+    let state =
+        SavedValue { value: &[7], ..SavedValue::default() }.write(&TypeNames::of_paths(".a .b"), 1000);
+    let saved = SavedValue::read(&state);
+    assert_eq!((state[0], saved.value), (0xfd, &[7][..]));
+    assert_eq!(SavedValue::read(&[7]).value, [7]);
+
+    for (paths, is_read) in [(".a", true), (".a .b .c", true), (".a .c", false), (".a .c .b=.c", false)] {
+        assert_eq!(saved.check("job", &TypeNames::of_paths(paths), &BTreeSet::new()).is_ok(), is_read, "{paths}");
+    }
+    assert_eq!(saved.check("job", &TypeNames::of_paths(".a .c"), &BTreeSet::from(["job.b".into()])), Ok(()));
+}
