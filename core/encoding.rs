@@ -42,8 +42,9 @@ pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use read_back::{Reread, StoreError, check_fits_json, check_read_back, reread, store};
 pub use state_hash::StateHash;
 pub use unknown::{
-    Container, KeptData, Rewrite, Rewrites, SeparateOutcome, SeparateValue, UnknownParts, has_unknown,
-    keep_unknown, keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,
+    Container, KeptData, Rewrite, Rewrites, SeparateOutcome, SeparateValue, UnknownParts, check_parameters,
+    has_unknown, keep_unknown, keep_unknown_in, mark_parameter, may_have_unknown, resolve_duplicates,
+    rewrite,
 };
 pub use write::{encode, encode_into};
 

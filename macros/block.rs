@@ -20,6 +20,7 @@ mod limits;
 pub(crate) mod method;
 mod plain;
 pub(crate) mod question_marks;
+mod route;
 mod stream;
 mod waits;
 

@@ -22,7 +22,8 @@ pub use crate::methods::errors::{
     QuestionMark, conversion, error_schema, from_variant, typed, typed_value,
 };
 pub use crate::methods::message::{
-    IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault, Within,
+    IsNoResult, MarkParameters, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault, Within,
+    mark_parameter,
 };
 pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::names::child_client::ChildCalls;

@@ -19,7 +19,7 @@ pub(crate) use self::text::{compact, embedded};
 #[cfg(feature = "entities")]
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
-use crate::message::{EncodeError, KeyedContent, Message, decode, decode_message, encode};
+use crate::message::{EncodeError, KeyedContent, Message, decode, decode_message, encode_message};
 use crate::schema::{self, Schema};
 
 /// The name of a typed error, and a function that returns the schema of its values.
@@ -114,6 +114,8 @@ pub(crate) struct JsonRoute {
     pub(crate) is_stream: bool,
     /// True for a query with `#[waits]`.
     pub(crate) waits: bool,
+    /// True if a body may have fields that the message doesn't have.
+    pub(crate) accepts_extra_fields: bool,
     read_message: fn(&str, &Schema, Encoding) -> Result<Bytes, JsonError>,
     /// Reads the content of an encoded message, for a call with an idempotency key.
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
@@ -145,6 +147,7 @@ impl JsonRoute {
             is_query: receiver == Receiver::EntityQuery,
             is_stream: false,
             waits: false,
+            accepts_extra_fields: false,
             read_message: convert::<M>,
             read_content: read_content::<M>,
             write_reply: write_reply::<M::Reply>,
@@ -246,12 +249,8 @@ fn write_reply<R: Serialize + DeserializeOwned>(
     untyped::to_vec(&reply, bytes.len() + bytes.len() / 8 + 128)
 }
 
-fn convert<T: Serialize + DeserializeOwned>(
-    json: &str,
-    schema: &Schema,
-    encoding: Encoding,
-) -> Result<Bytes, JsonError> {
-    Ok(encode(&read_value::<T>(json, schema)?, encoding)?)
+fn convert<M: Message>(json: &str, schema: &Schema, encoding: Encoding) -> Result<Bytes, JsonError> {
+    Ok(encode_message(&read_value::<M>(json, schema)?, encoding)?)
 }
 
 fn read_value<T: DeserializeOwned>(json: &str, schema: &Schema) -> Result<T, JsonError> {

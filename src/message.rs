@@ -41,8 +41,8 @@ thread_local! {
 /// A request to a worker, and the type of its reply.
 ///
 /// Messages and replies are encoded with the names of their fields and variants, so that nodes with different
-/// versions of a type can communicate. A node skips unknown fields, and a missing field gets its
-/// `#[serde(default)]`. A message or a reply is limited to 8 MiB.
+/// versions of a type can communicate. A missing field gets its `#[serde(default)]`. A node skips the unknown fields of a
+/// reply, but rejects a message with an unknown field that isn't empty. A message or a reply is limited to 8 MiB.
 ///
 /// ```
 /// # use tumen::prelude::*;
@@ -106,6 +106,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// Set for a method of a child or plain worker whose message needs no encoding within one node.
     #[doc(hidden)]
     const PLAIN_METHOD: Option<PlainMethod<Self, Self::Reply>> = None;
+
+    /// Set for a method with defaults. It [marks](encoding::mark_parameter) the parameters in the encoded message.
+    #[doc(hidden)]
+    const MARK_PARAMETERS: Option<fn(&Self, &mut Vec<u8>)> = None;
 
     /// Returns the name by which nodes recognise the type. Default: the path of the type in your code.
     ///
@@ -184,7 +188,14 @@ impl<M: Message> NamedMessage for M {
     }
 
     fn write_named(&self, to: &mut Vec<u8>) -> Result<(), encoding::Error> {
-        encoding::encode_into(self, to)
+        let start = to.len();
+        encoding::encode_into(self, to)?;
+        if let Some(mark) = M::MARK_PARAMETERS {
+            let mut encoded = to.split_off(start);
+            mark(self, &mut encoded);
+            to.append(&mut encoded);
+        }
+        Ok(())
     }
 
     fn content(&self) -> Result<Content, encoding::Error> {
@@ -292,10 +303,24 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], encoding: Encoding) -> R
 /// Decodes a message.
 #[inline]
 pub(crate) fn decode_message<M: Message>(body: &[u8], encoding: Encoding) -> Result<M, CallError> {
-    match decode(body, encoding) {
+    let message = match encoding {
+        Encoding::Named => decode_parameters(body),
+        Encoding::Positional => encoding::decode_positional(body),
+    };
+    match message {
         Ok(message) => Ok(message),
         Err(err) => Err(unreadable_message(M::name(), &err)),
     }
+}
+
+/// Decodes parameters with field names, unless this version would ignore one that the sender has set.
+#[inline]
+pub(crate) fn decode_parameters<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, encoding::Error> {
+    let read = encoding::decode_reporting_skipped(body)?;
+    if read.has_skipped_data {
+        encoding::check_parameters(body, encoding::rewrite::<T>)?;
+    }
+    Ok(read.value)
 }
 
 /// The answer to a message that its receiver can't decode.

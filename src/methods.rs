@@ -30,9 +30,19 @@ pub trait ActorMethods: 'static {
     fn methods_via<V>(via: V) -> Self::MethodsVia<V>;
 }
 
-/// Defines the methods `describe` and `describe_stream` for the handlers of `$actor`, which have the field `routes`.
+/// Defines the methods that adjust the last route, for the handlers of `$actor`, which have the field `routes`.
 macro_rules! describe_route {
     ($actor:ident) => {
+        /// Lets the last route ignore the unknown fields of a body, as the receiver of a webhook needs to. By default, a route
+        /// responds with 400 to an unknown field that has a value or looks misspelt.
+        #[must_use]
+        pub fn extra_fields(mut self) -> Self {
+            if let Some(route) = self.routes.last_mut() {
+                route.accepts_extra_fields = true;
+            }
+            self
+        }
+
         /// Gives the last route the doc comments of its method and parameters. Only for the macro.
         #[doc(hidden)]
         #[must_use]

@@ -28,6 +28,8 @@ pub struct DecodedValue<T> {
     /// True if the reader skipped a field that this program does not know, because another version of the program wrote
     /// it.
     pub has_skipped_fields: bool,
+    /// True if such a field had a value other than `()`.
+    pub has_skipped_data: bool,
     /// True if the reader found a variant that this program does not know, and took the `other` variant.
     pub has_unknown_variant: bool,
     /// True if the type read a struct without naming its fields, as `flatten`, `tag` and `untagged` types do. The reader
@@ -54,8 +56,15 @@ pub fn decode_reporting_skipped<'de, T: Deserialize<'de>>(
 ) -> Result<DecodedValue<T>, Error> {
     let mut reader = Reader::new(bytes);
     let value = reader.read_whole()?;
-    let Reader { has_skipped_fields, has_unknown_variant, has_unchecked_fields, .. } = reader;
-    Ok(DecodedValue { value, has_skipped_fields, has_unknown_variant, has_unchecked_fields })
+    let Reader { has_skipped_fields, has_skipped_data, has_unknown_variant, has_unchecked_fields, .. } =
+        reader;
+    Ok(DecodedValue {
+        value,
+        has_skipped_fields,
+        has_skipped_data,
+        has_unknown_variant,
+        has_unchecked_fields,
+    })
 }
 
 struct Reader<'de> {
@@ -63,6 +72,7 @@ struct Reader<'de> {
     names: KnownNames<'de>,
     depth: u16,
     has_skipped_fields: bool,
+    has_skipped_data: bool,
     has_unknown_variant: bool,
     has_unchecked_fields: bool,
 }
@@ -130,6 +140,7 @@ impl<'de> Reader<'de> {
             names: KnownNames::new(),
             depth: 0,
             has_skipped_fields: false,
+            has_skipped_data: false,
             has_unknown_variant: false,
             has_unchecked_fields: false,
         }
@@ -683,6 +694,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.has_skipped_data |= self.input.first() != Some(&tag::UNIT);
         self.skip()?;
         self.has_skipped_fields = true;
         visitor.visit_unit()

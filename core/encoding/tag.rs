@@ -57,6 +57,11 @@ pub(super) const UNIT_VARIANT: u8 = 0xda;
 /// Name of a variant, then its value: a single value, a sequence or a struct.
 pub(super) const VARIANT: u8 = 0xdb;
 
+/// True if this byte is a whole value, and that value is empty.
+pub(super) const fn is_blank(first: u8) -> bool {
+    matches!(first, 0 | TEXT | STRUCT | SEQ | NONE | UNIT | FALSE)
+}
+
 /// Appends a length, or a reference to a name.
 #[inline]
 pub(super) fn write_length(out: &mut Vec<u8>, mut length: usize) {

@@ -16,6 +16,7 @@
 //! | `lists` | decides which elements of two lists are the same |
 //! | `moves`, `origins` | follow values to other places, also between a state and its items |
 //! | `duplicates` | opens a state that has one field under two names |
+//! | `parameters` | rejects a message whose unknown data would be ignored |
 //! | `changes` | does all this for a state that a log of changes modifies |
 //! | `keys` | finds the keys under which a change stores its values |
 
@@ -27,6 +28,7 @@ mod keys;
 mod lists;
 mod moves;
 mod origins;
+mod parameters;
 mod sampling;
 #[cfg(test)]
 mod tests;
@@ -39,6 +41,7 @@ use serde::de::DeserializeOwned;
 pub use self::changes::{KeptData, Rewrites, UnknownParts};
 pub use self::duplicates::resolve_duplicates;
 pub use self::moves::{Container, SeparateOutcome, SeparateValue, keep_unknown_in};
+pub use self::parameters::{check_parameters, mark_parameter};
 pub use self::sampling::may_have_unknown;
 use super::read::parse;
 use super::tree::Value;

@@ -6,6 +6,7 @@ use syn::{Error, Ident, ImplItemFn, Pat, PatType, Result, Signature};
 
 use super::actor::Actor;
 use super::method::{Method, Parameter};
+use super::route::Route;
 use super::{Target, function, stream};
 use crate::tokens::{at, doc_text};
 
@@ -24,6 +25,7 @@ impl Method {
         let handlers = self.handlers(target);
         let only_reads = self.only_reads();
         let shortcuts = self.shortcuts(target);
+        let marks = self.marks(target);
         let limit = self.limit_value(target);
         // A limit may derive its tenant from the key.
         let is_worker = matches!(target.actor, Actor::Worker | Actor::ReplicatedWorker);
@@ -45,6 +47,7 @@ impl Method {
                 const ONLY_READS: bool = #only_reads;
                 const CONCURRENCY_LIMIT: ::core::option::Option<&'static str> = #limit;
                 #shortcuts
+                #marks
                 #deadlines
             }
 
@@ -152,7 +155,11 @@ impl Method {
         let stream = self.stream_item.as_ref().map(|item| quote!(.describe_stream::<#message, #item>()));
         let waits = self.waits.then(|| quote!(.describe_wait()));
         let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]) #stream #waits);
-        quote!(#(#cfg)* let handlers = handlers.#plain::<#message>() #(.#http::<#message>(#routes).#describe)*;)
+        let routes = routes.iter().map(|Route { name, has_extra_fields }| {
+            let extra_fields = has_extra_fields.then(|| quote!(.extra_fields()));
+            quote!(.#http::<#message>(#name).#describe #extra_fields)
+        });
+        quote!(#(#cfg)* let handlers = handlers.#plain::<#message>() #(#routes)*;)
     }
 }
 

@@ -12,7 +12,8 @@ use syn::{
 use super::actor::Actor;
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
-use super::{Target, advice, check_name, deadlines, handler, limits, question_marks, stream, waits};
+use super::route::Route;
+use super::{Target, advice, deadlines, handler, limits, question_marks, stream, waits};
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 pub(crate) struct Method {
@@ -26,7 +27,7 @@ pub(crate) struct Method {
     pub(super) waits: bool,
     pub(crate) parameters: Vec<Parameter>,
     pub(crate) form: Form,
-    pub(super) routes: Vec<String>,
+    pub(super) routes: Vec<Route>,
     pub(super) is_idempotent: bool,
     /// The constants that say how long its calls last.
     pub(super) deadlines: TokenStream,
@@ -84,10 +85,6 @@ impl Method {
         let parameters = sent.into_iter().enumerate().map(|(at, (parameter, options))| {
             Parameter::parse(target, parameter, options, (form == Form::Tuple).then_some(at))
         });
-        let route = |http: &Attribute| match http.meta {
-            Meta::Path(_) => check_name(&syn::LitStr::new(&name, http.span()), "a route"),
-            _ => check_name(&http.parse_args()?, "a route"),
-        };
 
         Ok(Self {
             name: signature.ident.clone(),
@@ -105,7 +102,7 @@ impl Method {
             stream_item: stream::item_type(target, signature)?,
             parameters: parameters.collect::<Result<_>>()?,
             form,
-            routes: options.http.iter().map(route).collect::<Result<_>>()?,
+            routes: options.http.iter().map(|http| Route::parse(http, &name)).collect::<Result<_>>()?,
             signature: signature.clone(),
         })
     }
@@ -118,6 +115,31 @@ impl Method {
     pub(crate) fn message_type(&self, Target { ty, .. }: &Target) -> TokenStream {
         let parameters = self.parameters_type();
         quote!(::tumen::__private::MethodMessage<#ty, #parameters>)
+    }
+
+    /// Returns the constant that marks the parameters with defaults, if there are any.
+    pub(super) fn marks(&self, target: &Target) -> TokenStream {
+        let name = self.parameters_type();
+        let mut marks = Vec::new();
+        for (position, Parameter { ty, member, wire_name, default, serde, .. }) in
+            self.parameters.iter().enumerate()
+        {
+            // serde's attributes may change how the value is written.
+            if self.form == Form::Named && default.is_some() && serde.is_empty() {
+                let function = format_ident!("default_{position}");
+                let mark = quote_spanned!(at(ty.span())=> ::tumen::__private::mark_parameter::<#ty>);
+                marks.push(quote!(#mark(encoded, #wire_name, &message.0.#member, #name::#function);));
+            }
+        }
+        if marks.is_empty() {
+            return TokenStream::new();
+        }
+
+        let message = self.message_type(target);
+        quote! {
+            const MARK_PARAMETERS: ::core::option::Option<::tumen::__private::MarkParameters<#message>> =
+                ::core::option::Option::Some(|message, encoded| { #(#marks)* });
+        }
     }
 
     pub(crate) fn declaration(&self) -> TokenStream {

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
+use tumen_core::NodeName;
 use tumen_core::entities::{Calendar, Reminder, ReminderError, ReminderRule};
 use tumen_core::names::FencingToken;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::attempts::FailedAttempts;
-use tumen_core::{NodeName, encoding};
 use tumen_entities::EntityScope;
 
 use super::entity_ref::EntityRef;
 use super::schedules;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
-use crate::message::{AnyHandler, Message, encode_named, reply_to, unreadable_message};
+use crate::message::{AnyHandler, Message, decode_parameters, encode_named, reply_to, unreadable_message};
 use crate::node::{Node, OwnNode};
 use crate::tasks::task_methods;
 use crate::timers::Timers;
@@ -297,7 +297,7 @@ fn run_handler<'a, E: EntityHandler<M>, M: Message>(
 /// Decodes a message to an entity, which always has field names.
 #[inline]
 pub(super) fn read_message<M: Message>(body: &[u8]) -> Result<M, CallError> {
-    match encoding::decode(body) {
+    match decode_parameters(body) {
         Ok(message) => Ok(message),
         Err(err) => Err(unreadable_message(M::name(), &err)),
     }

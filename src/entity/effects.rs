@@ -38,7 +38,7 @@ pub use self::emitting::EffectContextOf;
 use super::registration_error::RegistrationError;
 use super::{Entity, EntityContext};
 use crate::error::{Error, Result, TypedError};
-use crate::message::Message;
+use crate::message::{Message, decode_parameters};
 use crate::methods::errors::MethodError;
 pub use crate::node::messages::client::effect_id::EffectId;
 use crate::node::{Application, NodeCell};
@@ -203,7 +203,8 @@ impl<P: Effect> EffectType for TypedEffect<P> {
         info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
         Box::pin(async move {
-            let Started { id, awaited_by, emits_for, parameters } = read::<P>(message.body)?;
+            let Started { id, awaited_by, emits_for, parameters } =
+                decode_parameters::<Started<P>>(message.body).map_err(|err| unreadable(P::NAME, &err))?;
             let key = message.receiver().1.to_owned();
             let incarnation = awaited_by.or(emits_for);
             let cx = EffectContext { id, key, incarnation, node: self.node.wait().await, info };
@@ -241,12 +242,13 @@ fn readable(rejection: &str) -> String {
 }
 
 fn read<P: Effect>(body: &[u8]) -> Result<Started<P>, EffectError> {
-    encoding::decode(body).map_err(|err| {
-        EffectError::Denied(format!(
-            "the parameters of the effect {} cannot be read: {err}; deploy a version that can read them",
-            P::NAME
-        ))
-    })
+    encoding::decode(body).map_err(|err| unreadable(P::NAME, &err))
+}
+
+fn unreadable(effect: &str, err: &encoding::Error) -> EffectError {
+    EffectError::Denied(format!(
+        "the parameters of the effect {effect} cannot be read: {err}; deploy a version that can read them"
+    ))
 }
 
 /// Encodes the [`Finished`] for an encoded [`Started`], if its entity awaits one.

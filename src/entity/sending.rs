@@ -108,7 +108,11 @@ struct Outgoing {
 
 impl Outgoing {
     fn of<M: Message>(node: &Node, kind: &str, key: &str, condition: Condition, message: &M) -> Result<Self> {
-        Self::of_encoded(node, kind, key, condition, M::name(), encoding::store(message))
+        let mut encoded = encoding::store(message);
+        if let (Ok(encoded), Some(mark)) = (&mut encoded, M::MARK_PARAMETERS) {
+            mark(message, encoded);
+        }
+        Self::of_encoded(node, kind, key, condition, M::name(), encoded)
     }
 
     fn of_encoded(

@@ -13,7 +13,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::encoding::plain::Plain;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Reply};
 
-use super::{Message, decode_message, encode, encode_named, reply_to};
+use super::{Message, decode_message, encode, encode_message, reply_to};
 
 /// What tumen needs to pass the message `M` of a plain method as a value.
 #[allow(missing_debug_implementations, reason = "it consists of functions")]
@@ -101,7 +101,8 @@ pub(crate) struct ReplyWay<'a, M: Message> {
 impl<M: Message> PlainMessage for Carrier<M> {
     fn encode(&mut self) -> Bytes {
         // `into_plain` has checked the length, and nothing else can make a plain value fail.
-        self.0.get_mut().message.as_ref().and_then(|message| encode_named(message).ok()).unwrap_or_default()
+        let message = self.0.get_mut().message.as_ref();
+        message.and_then(|message| encode_message(message, Encoding::Named).ok()).unwrap_or_default()
     }
 
     fn reply(&mut self) -> &mut dyn Any {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tumen_core::encoding;
 
 use super::errors::MethodError;
 use crate::error::Error;
@@ -37,6 +38,16 @@ pub trait Method<P>: Sized + 'static {
     const ENDS_WITH_CALLER: bool = false;
     /// See [`Message::CONCURRENCY_LIMIT`].
     const CONCURRENCY_LIMIT: Option<&'static str> = None;
+    /// See `Message::MARK_PARAMETERS`.
+    const MARK_PARAMETERS: Option<MarkParameters<MethodMessage<Self, P>>> = None;
+}
+
+/// See `Message::MARK_PARAMETERS`.
+pub type MarkParameters<M> = fn(&M, &mut Vec<u8>);
+
+/// Tells a node that doesn't know a parameter whether it has its default.
+pub fn mark_parameter<T: Serialize>(message: &mut Vec<u8>, name: &str, value: &T, default: fn() -> T) {
+    encoding::mark_parameter(message, name, &|| encoding::encode(value), &|| encoding::encode(&default()));
 }
 
 /// A reference to an actor, for the `within` that the macros add to its typed calls.
@@ -70,6 +81,7 @@ impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for
     const CALL_DEADLINE: Option<Duration> = E::CALL_DEADLINE;
     const ENDS_WITH_CALLER: bool = E::ENDS_WITH_CALLER;
     const CONCURRENCY_LIMIT: Option<&'static str> = E::CONCURRENCY_LIMIT;
+    const MARK_PARAMETERS: Option<MarkParameters<Self>> = E::MARK_PARAMETERS;
 
     fn name() -> &'static str {
         E::NAME

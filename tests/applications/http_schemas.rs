@@ -335,6 +335,6 @@ async fn no_depth_of_a_body_ends_the_node() {
     for request in ["PUT /meta/a", "PUT /config/a", "POST /children", "PUT /cluster/settings/mode"] {
         assert_eq!(http.send(request, deep.clone()).await.0, 400, "{request}");
     }
-    let ignored = format!(r#"{{"sku":"a","unknown":{}}}"#, nested("[", "", "]", 200_000));
-    assert_eq!(http.send("POST /entities/mirror/a/order", ignored).await.0, 200);
+    let unknown = format!(r#"{{"sku":"a","unknown":{}}}"#, nested("[", "", "]", 200_000));
+    assert_eq!(http.send("POST /entities/mirror/a/order", unknown).await.0, 400);
 }

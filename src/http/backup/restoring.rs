@@ -5,8 +5,8 @@ use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::trees::WantedChild;
-use tumen_core::cluster::deploys::stored_names::SavedValue;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
+use tumen_core::cluster::deploys::stored_names::SavedValue;
 use tumen_core::names::children::declared::pause::Paused;
 use tumen_core::names::children::ending::Register;
 use tumen_core::names::children::jobs;
@@ -65,7 +65,9 @@ fn unreadable(at: usize, reason: &InvalidBody) -> ErrorResponse {
     let message = format!("record {} cannot be read: {reason}", at + 1);
     match reason {
         InvalidBody::Json(_) => Error::runtime_rejection(message).into(),
-        InvalidBody::Misspelt { .. } | InvalidBody::Within { .. } => ErrorResponse::bad_request(message),
+        InvalidBody::Misspelt { .. } | InvalidBody::Ignored(_) | InvalidBody::Within { .. } => {
+            ErrorResponse::bad_request(message)
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::handlers::get;
-use crate::http::requests::query;
+use crate::http::requests::{json_body, query};
 use crate::http::security::audience::Audience;
 use crate::http::security::guard::AdmittedByHook;
 use crate::http::workers::calls::{json_response, segment};
@@ -158,7 +158,7 @@ fn find_query<'a>(node: &'a Node, uri: &Uri) -> Result<&'a JsonRoute, ErrorRespo
 }
 
 fn encode_query(route: &JsonRoute, arguments: &str) -> Result<EncodedQuery, ErrorResponse> {
-    let body = route.read_message(arguments, Encoding::Named).map_err(|err| {
+    let body = json_body::read_message(route, arguments).map_err(|err| {
         ErrorResponse::bad_request(format!(
             "the parameter arguments is not a valid {:?}: {err}; GET /openapi.json describes it",
             route.name

@@ -25,7 +25,7 @@ use crate::http::app::AppState;
 use crate::http::children::child_messages;
 use crate::http::entities;
 use crate::http::requests::error_response::ErrorResponse;
-use crate::http::requests::query;
+use crate::http::requests::{json_body, query};
 use crate::http::security::role::MayChange;
 use crate::json::{JsonRoute, Receiver};
 use crate::message::{KeyedContent, check_key};
@@ -76,7 +76,7 @@ async fn answer_on(
     let (json, permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json = text::decode(&json).map_err(|err| ErrorResponse::bad_request(format!("the message {err}")))?;
     let encoding = Encoding::Named;
-    let body = route.read_message(&json, encoding).map_err(|err| {
+    let body = json_body::read_message(route, &json).map_err(|err| {
         ErrorResponse::bad_request(format!(
             "the body is not a valid {:?}: {err}; GET /openapi.json describes it",
             route.name

@@ -180,10 +180,11 @@ impl Tally {
 async fn a_method_is_renamed_and_gains_a_parameter() -> Result<()> {
     assert_eq!(name_of(&Counter::MESSAGES.add()), "counter.add");
     let cluster = TestCluster::new(3).seed(1).start(Builder::register::<Counter>).await;
+    crate::assert_fails(cluster.node(0).entity::<Tally>("a").raise(5).await, "doesn't know `by`");
     assert_eq!(
-        cluster.node(0).entity::<Tally>("a").raise(5).await?,
+        cluster.node(0).entity::<Tally>("a").raise(1).await?,
         1,
-        "the old version skips the parameter"
+        "the old version accepts the default"
     );
     cluster.deploy(Builder::register::<Tally>);
     cluster.rolling_restart().await;

@@ -60,7 +60,12 @@ impl<'a> SavedValue<'a> {
     ///
     /// # Errors
     /// The type looks as if it had renamed or moved a field or a variant.
-    pub fn check(&self, label: &str, names: &TypeNames, removed: &BTreeSet<String>) -> Result<(), Misreading> {
+    pub fn check(
+        &self,
+        label: &str,
+        names: &TypeNames,
+        removed: &BTreeSet<String>,
+    ) -> Result<(), Misreading> {
         if self.versions.contains(names) {
             return Ok(());
         }

@@ -100,7 +100,11 @@ fn a_saved_state_rejects_only_a_type_that_both_drops_and_brings_a_name() {
     assert_eq!(SavedValue::read(&[7]).value, [7]);
 
     for (paths, is_read) in [(".a", true), (".a .b .c", true), (".a .c", false), (".a .c .b=.c", false)] {
-        assert_eq!(saved.check("job", &TypeNames::of_paths(paths), &BTreeSet::new()).is_ok(), is_read, "{paths}");
+        assert_eq!(
+            saved.check("job", &TypeNames::of_paths(paths), &BTreeSet::new()).is_ok(),
+            is_read,
+            "{paths}"
+        );
     }
     assert_eq!(saved.check("job", &TypeNames::of_paths(".a .c"), &BTreeSet::from(["job.b".into()])), Ok(()));
 }
