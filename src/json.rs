@@ -263,14 +263,20 @@ fn read_value<T: DeserializeOwned>(json: &str, schema: &Schema) -> Result<T, Jso
 /// Returns the JSON under which a value of the configuration or of the metadata is stored.
 ///
 /// # Errors
-/// JSON can't represent the value, so that a reader would get another one, or none.
-pub(crate) fn store<T: Serialize + ?Sized>(value: &T) -> Result<String, String> {
+/// JSON can't represent the value, or its own type would read it as another one, or not at all.
+pub(crate) fn store<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, String> {
     let json = serde_json::to_string(value).map_err(|err| err.to_string())?;
     // Writers accept a deeper nesting than readers.
     serde_json::from_str::<Value>(&json).map_err(|err| err.to_string())?;
     if json.contains("null") {
         let checked = encoding::encode(&value).and_then(|encoded| encoding::check_fits_json(&encoded));
         checked.map_err(|err| err.to_string())?;
+    }
+
+    let read: T = serde_json::from_str(&json).map_err(|err| format!("it would not read back: {err}"))?;
+    // Another text may have the same meaning, because a hash set has no order.
+    if serde_json::to_string(&read).ok().as_ref() != Some(&json) {
+        encoding::store(value).map_err(|err| format!("it {err}"))?;
     }
     Ok(json)
 }

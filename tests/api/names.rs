@@ -166,9 +166,9 @@ async fn check_placements(node: &Node) {
 
 async fn check_metadata(node: &Node) {
     assert_eq!(node.get_meta::<String>("billing").unwrap(), None);
-    let first = node.put_meta("billing", "a word").await.unwrap();
+    let first = node.put_meta("billing", &"a word".to_owned()).await.unwrap();
     assert_eq!(node.get_meta::<String>("billing").unwrap().as_deref(), Some("a word"));
-    let second = node.put_meta("billing", &vec![(1, "one")]).await.unwrap();
+    let second = node.put_meta("billing", &vec![(1, "one".to_owned())]).await.unwrap();
     assert!(second > first);
     assert_eq!(node.get_meta::<Vec<(u8, String)>>("billing").unwrap(), Some(vec![(1, "one".to_owned())]));
     assert!(node.get_meta::<u32>("billing").is_err(), "it is something else");

@@ -250,7 +250,7 @@ async fn the_cursors_of_an_index_and_of_the_configuration_skip_nothing_in_a_new_
     let original = TestCluster::new(1).seed(1).start(shop).await;
     for rank in 1..=3 {
         original.any_node().entity::<Cart>(format!("cart-{rank}")).set_rank(rank).await.unwrap();
-        original.any_node().cluster_config().set("limit", &rank).await.unwrap();
+        original.any_node().cluster_config().set("limit", rank).await.unwrap();
     }
     original.wait_for_indexes().await;
     let backup = Operator::of(&original).back_up().await;

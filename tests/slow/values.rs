@@ -120,11 +120,6 @@ async fn an_awkward_value_is_rejected_or_equal_after_a_restart_and_after_a_resto
     let mut expected = Vec::new();
     for place in Place::ALL {
         for (index, value) in awkward().into_iter().enumerate() {
-            // JSON has the value as it was written, but only its reader names a type.
-            if place.is_json() && index < MISREAD {
-                continue;
-            }
-
             let is_stored = of_awkward::write(&node, place, index).await.is_ok();
             let is_storable = index >= MISREAD + if place.is_json() { NOT_JSON } else { 0 };
             assert_eq!(is_stored, is_storable, "{value:?} in {place:?}");

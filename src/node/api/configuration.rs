@@ -50,10 +50,10 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value can't be converted to JSON.
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value can't be converted to JSON and back.
     /// [`Error::Name`]: the value is too long, there is no space left, or the name directory (the shard of
     /// the registry) that stores the key doesn't respond. It is safe to retry the call.
-    pub async fn put_meta<T: Serialize + Sync + ?Sized>(
+    pub async fn put_meta<T: Serialize + DeserializeOwned + Sync>(
         &self,
         key: impl AsRef<[u8]>,
         value: &T,
@@ -122,7 +122,7 @@ impl ClusterConfig<'_> {
     /// With `Timeout`: the leader received the write, and the outcome is unknown. The write may still be applied. To
     /// retry it safely, read the key and call [`ClusterConfig::compare_and_set`] with the current version.
     #[doc(alias = "set_cluster_wide")]
-    pub fn set<T: Serialize>(
+    pub fn set<T: Serialize + DeserializeOwned>(
         self,
         key: &str,
         value: T,
@@ -138,7 +138,7 @@ impl ClusterConfig<'_> {
     /// # Errors
     /// As [`ClusterConfig::set`]. [`ConfigFailure::Refused`]: the current value is not the expected one. The error
     /// contains the current version. Nothing changed.
-    pub fn compare_and_set<T: Serialize>(
+    pub fn compare_and_set<T: Serialize + DeserializeOwned>(
         self,
         key: &str,
         expected: ExpectedVersion,
@@ -226,7 +226,7 @@ impl ClusterConfig<'_> {
 }
 
 /// Encodes a value in the form in which it is stored.
-fn encode_value(value: &impl Serialize) -> Result<Json, ConfigFailure> {
+fn encode_value<T: Serialize + DeserializeOwned>(value: &T) -> Result<Json, ConfigFailure> {
     let json = crate::json::store(value).map_err(Invalid::ValueJson)?;
     Ok(Json::new(&json)?)
 }

@@ -106,7 +106,7 @@ async fn a_full_copy_rejects_what_would_grow_it_until_a_deletion() {
     let late = noise(&cluster, 4400);
     for error in [
         node.put_meta("late", &late).await.unwrap_err(),
-        node.cluster_config().set("late", &late).await.unwrap_err(),
+        node.cluster_config().set("late", late.clone()).await.unwrap_err(),
     ] {
         assert_eq!((error.code(), error.changed()), ("copy_full", Some(false)));
     }

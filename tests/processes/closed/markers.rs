@@ -80,7 +80,7 @@ impl Vault {
 
     #[http]
     async fn misread(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
-        cx.node_handle().cluster_config().set("misread", DATA).await?;
+        cx.node_handle().cluster_config().set("misread", DATA.to_owned()).await?;
         cx.node_handle().cluster_config().get::<u64>("misread").map(drop)
     }
 
@@ -173,7 +173,7 @@ fn run_node(version: &str) {
             ["set", value] => node.entity::<Vault>("ann").set((*value).to_owned()).await?,
             ["plant"] => {
                 node.spawn_child::<Keeper>("ann", DATA.to_owned()).await?.save().await?;
-                node.put_meta("ann", DATA).await?;
+                node.put_meta("ann", &DATA.to_owned()).await?;
             }
             _ => return Ok(node.spawn_child::<Keeper>("bob", String::new()).await.is_err().to_string()),
         }

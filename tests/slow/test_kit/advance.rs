@@ -141,7 +141,7 @@ async fn reminders_timers_deactivations_and_sleeps_happen_at_their_times() {
     tokio::spawn(async move {
         sleep(6 * MINUTE).await;
         node.entity::<Counter>("task").call(Add(1)).await.unwrap();
-        node.cluster_config().set("limit", &1).await.unwrap();
+        node.cluster_config().set("limit", 1).await.unwrap();
         node.start_child::<Bell>("child", Duration::ZERO).await.unwrap();
     });
     assert!(cost_of(&cluster, 15 * MINUTE).await < SECOND);

@@ -65,7 +65,7 @@ impl Chain {
             Place::Worker => node.call(name, Post(name.to_owned(), number)).await,
             Place::SavedState => node.child::<Link>(name).set(number).await,
             Place::Metadata => node.put_meta(name, &number).await.map(drop),
-            Place::Configuration => node.cluster_config().set(name, &number).await.map(drop),
+            Place::Configuration => node.cluster_config().set(name, number).await.map(drop),
         }
     }
 
