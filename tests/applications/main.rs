@@ -25,6 +25,7 @@ mod crawler;
 mod crowds;
 mod cycles;
 mod deadlines;
+mod edits;
 mod effect_copies;
 mod effects;
 mod entities;

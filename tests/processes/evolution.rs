@@ -5,6 +5,7 @@
 //! The nodes are processes of this test binary, which runs as a node if the environment variable is set.
 
 mod collections;
+mod names;
 mod shop;
 mod values;
 
