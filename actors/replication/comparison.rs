@@ -244,7 +244,8 @@ impl Comparisons {
         let Some(snapshot) = self.local.newest_snapshot() else { return false };
         let Some(member) = snapshot.member(node.as_str()) else { return false };
         let mut kinds = self.replicas.kinds().of(partition.group).iter();
-        partition.group == GroupId::Users && kinds.any(|kind| !member.info.hosts_worker(kind.name.as_str()))
+        let is_hosted = |kind: &str| member.info.hosted().any(|hosted| hosted == kind);
+        partition.group == GroupId::Users && kinds.any(|kind| !is_hosted(kind.name.as_str()))
     }
 
     /// Briefly freezes a replica's state, and returns its position.
