@@ -80,6 +80,7 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
         arguments.push(function::context_argument(parameter).unwrap_or_else(|| {
             let name = format_ident!("argument_{}", names.len());
             let stored = mistakes.check(stored_as(target, parameter, options, names.len()));
+            let is_valid = stored.is_some();
             let (wire_name, default) = stored.unwrap_or_default();
             let has_default = default.is_some();
             let default = match default {
@@ -89,11 +90,14 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
             let ty = &parameter.ty;
             writes.push(quote!(writer.put(#wire_name, #name)?;));
             reads.push(quote!(reader.take::<#ty>(#wire_name, #default)?));
-            described.push(quote!(::tumen::__private::ParameterType {
-                name: #wire_name,
-                has_default: #has_default,
-                probe: ::tumen::__private::TypeProbe::of::<#ty>(),
-            }));
+            // A rejected parameter must cause no second error.
+            if is_valid {
+                described.push(quote!(::tumen::__private::ParameterType {
+                    name: #wire_name,
+                    has_default: #has_default,
+                    probe: ::tumen::__private::TypeProbe::of::<#ty>(),
+                }));
+            }
 
             types.push(&parameter.ty);
             names.push(name.clone());

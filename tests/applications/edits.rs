@@ -283,7 +283,7 @@ async fn a_renamed_field_never_reads_as_its_default() {
 macro_rules! places {
     ($($name:ident: $place:ident,)*) => {$(
         #[tokio::test]
-        #[ignore = "slow: .ci/run simulated runs it"]
+        #[ignore = "takes minutes: .ci/full nodes runs it"]
         async fn $name() {
             try_edits(Place::$place, &EDITS).await;
         }

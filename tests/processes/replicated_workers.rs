@@ -61,7 +61,8 @@ async fn respond(node: &Node, words: &[&str]) -> Result<String> {
 
 fn run_node(version: &str) {
     match version {
-        "old" => serve(|node| node.partitions(3).register::<Old>(), respond),
+        // One test begins with the new version, so its cluster doesn't know the old one as a rollback.
+        "old" => serve(|node| node.partitions(3).register::<Old>().removed("pages.stores"), respond),
         _ => serve(|node| node.partitions(3).register::<New>(), respond),
     }
 }

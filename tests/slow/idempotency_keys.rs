@@ -141,11 +141,19 @@ fn first(node: Builder) -> Builder {
     node.partitions(1)
         .kv()
         .entity::<Till>(|e| {
-            let e = e.handles_http::<Order>("order").handles_http::<Stamp>("stamp").handles::<Pay>();
+            let e = e
+                .handles_http::<Order>("order")
+                .extra_fields()
+                .handles_http::<Stamp>("stamp")
+                .handles::<Pay>();
             e.handles::<Slow>().handles::<Receipt>().handles::<Need>()
         })
         .replicated::<Till>(|w| {
-            w.handles_http::<Order>("order").handles_http::<Stamp>("stamp").handles::<Pay>().handles::<Need>()
+            w.handles_http::<Order>("order")
+                .extra_fields()
+                .handles_http::<Stamp>("stamp")
+                .handles::<Pay>()
+                .handles::<Need>()
         })
 }
 

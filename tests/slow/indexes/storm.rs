@@ -125,7 +125,7 @@ impl Release {
             Self::First => with_index(node, Some(WEIGHT)),
             Self::Announced => with_index(node, Some(DOUBLED.version(2))),
             Self::Unannounced => with_index(node, Some(DOUBLED)),
-            Self::Migrated => node.entity::<InGrams>(|e| e.index(GRAMS)),
+            Self::Migrated => node.entity::<InGrams>(|e| e.index(GRAMS)).removed("parcel.weigh.note_len"),
         };
         node.partitions(PARTITIONS).mode(Mode::Strong).memory_budget(1_500_000)
     }
