@@ -7,15 +7,19 @@ mod samples;
 
 use bytes::Bytes;
 use tumen_core::cluster::arbiter::Record;
+use tumen_core::cluster::deploys::stored_kinds::DataKind;
+use tumen_core::cluster::deploys::stored_names::{NameRecord, Owner, ProgramNames, Root, SavedValue, Usage};
 use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::encoding::type_names::{Content, Place, TypeNames};
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::indexes::{self, PartType};
 use tumen_core::ids::{Kind, KindId, KindIndex, MessageId};
 use tumen_core::names::Arguments;
 use tumen_core::partitions::entry::LogEntry;
-use tumen_core::partitions::identity::Keyed;
+use tumen_core::partitions::identity::{KeyDigest, Keyed};
 use tumen_core::partitions::session::keys;
+use tumen_core::table::attempts::{DerivedCall, FailedAttempts};
 use tumen_core::time::UnixMillis;
 use tumen_core::{cluster, entities, ids, names, partitioner, partitions, supervision};
 
@@ -223,4 +227,31 @@ fn a_childs_arguments_keep_their_bytes_and_their_fingerprint() {
     let fingerprint = encoding::fingerprint(&("url", Some(7_u32), [1.5_f64])).unwrap();
     let arguments = Arguments { positional: b"ab", named: b"cd", fingerprint: Some(fingerprint) };
     assert_text("arguments", arguments.write().escape_ascii());
+}
+
+#[test]
+fn failed_attempts_keep_their_bytes() {
+    let calls = vec![DerivedCall::new(7, 3, MessageId::of("stock.take"), b"tea")];
+    let attempts = FailedAttempts { id: Some(5), calls, has_diverged: true };
+    assert_text("failed-attempts", attempts.encode().escape_ascii());
+    assert_text("key-effect-id", Origin::of_key(KeyDigest(5), UnixMillis(7)).next_effect("charge", 1));
+}
+
+/// With another hash, a rollback would count as a new version.
+#[test]
+fn recorded_names_keep_their_bytes_and_their_hash() {
+    let root = Place { content: Content::Struct, ..Place::default() };
+    let field = Place { is_required: true, alias_of: Some(".b".into()), ..Place::default() };
+    let names = TypeNames::new([(String::new(), root), (".a".into(), field)].into());
+    assert_text("type-names-hash", names.hash());
+    assert_text(
+        "saved-names",
+        SavedValue { value: &[7], ..Default::default() }.write(&names, 999).escape_ascii(),
+    );
+
+    let owner = Owner::Data(DataKind::Entity("account".into()));
+    let types = vec![(Root { label: "account".into(), owner, usage: Usage::State(1) }, names)];
+    let mut record = NameRecord::default();
+    record.add_types(&ProgramNames { types, ..Default::default() });
+    assert_text("name-record", encoding::encode(&record).unwrap().escape_ascii());
 }
