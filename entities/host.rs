@@ -12,6 +12,7 @@
 //! An *event* is the handling of one message by the worker actor.
 
 mod batches;
+mod cancelled_runs;
 mod computing;
 mod dispatch;
 mod endings;

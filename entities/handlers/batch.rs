@@ -6,6 +6,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tumen_actors::calls::delivery::{Delivery, PendingReply};
+use tumen_actors::partitions::router::DerivedKeys;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::Moves;
 use tumen_core::partitions::entry::Changes;
@@ -63,6 +64,8 @@ pub(crate) struct Ended {
     pub(crate) rejection: Option<CallError>,
     /// Its calls with derived keys, and those of its failed attempts.
     pub(crate) attempt: Option<Box<Attempt>>,
+    /// The keys of the half-done runs whose reminders it has removed.
+    pub(crate) cancelled_keys: Option<Box<DerivedKeys>>,
     /// True if its sent message has returned to its sender or was dropped, so that no attempt follows.
     pub(crate) is_rejected_for_good: bool,
     /// False if the entity's next timer has to wait for the alarm. Otherwise a timer that always sets another timer

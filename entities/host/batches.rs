@@ -90,6 +90,7 @@ impl EntityHost {
                 let allows_timers = ended.allows_timers;
                 let has_succeeded = !ended.has_failed && ended.rejection.is_none();
                 released.extend(released_keys(ended, has_succeeded));
+                released.extend(ended.cancelled_keys.take().filter(|_| has_succeeded).map(|keys| *keys));
                 self.handle_logged(ended);
                 // This needs the object, which `handle_logged` returns and the next handler takes again.
                 self.settle_tasks(slot, has_succeeded);

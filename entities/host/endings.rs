@@ -45,6 +45,7 @@ impl EntityHost {
             has_failed: reply.is_err(),
             rejection: None,
             attempt,
+            cancelled_keys: None,
             is_rejected_for_good: false,
             allows_timers,
         };
@@ -136,6 +137,7 @@ impl EntityHost {
         let activation = &self.active[ended.slot];
 
         let mut moves = plan_moves(taken, messages);
+        let cancelled_keys = self.plan_cancelled_runs(activation, &record, &mut moves);
         if self.projections.exist() {
             let entry = &mut Additions { items: &mut items, moves: moves.get_or_insert_default() };
             self.projections.handle_update(
@@ -177,6 +179,7 @@ impl EntityHost {
         ended.changes = entry.finish();
         ended.record = Some(record);
         ended.moves = moves;
+        ended.cancelled_keys = cancelled_keys;
         Ok(())
     }
 
@@ -278,6 +281,7 @@ impl EntityHost {
             has_failed: true,
             rejection: None,
             attempt: None,
+            cancelled_keys: None,
             is_rejected_for_good: false,
             allows_timers: false,
         });

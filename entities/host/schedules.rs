@@ -119,20 +119,19 @@ impl EntityHost {
         let mut reminders = stored.reminders();
         let Some(name) = reminders.first().map(|first| first.name.clone()) else { return };
         let calendar = self.partition.calendar();
-        reminders.handle_failed(calendar);
+        let attempts = attempt.map(Attempt::to_stored);
+        let diverged = attempts.as_ref().filter(|attempts| attempts.has_diverged);
+        let pause = diverged.and_then(|attempts| self.plan_pause(stored, &name, attempts, err));
 
-        let mut pause = None;
-        if let Some(mut attempts) = attempt.map(Attempt::to_stored) {
-            if attempts.has_diverged {
-                pause = self.plan_pause(stored, &name, &attempts, err);
-            }
+        // A paused reminder gets no retry delay, so that it runs as soon as an operator resumes it.
+        if pause.is_none() {
+            tracing::warn!(entity = ?stored.id(), reminder = name, error = %err, "reminder failed, it fires again later");
+            reminders.handle_failed(calendar);
+        }
+        if let Some(mut attempts) = attempts {
             // Without a dead letter, nobody could resume the reminder.
             attempts.has_diverged = pause.is_some();
             reminders.set_attempts(calendar, &name, attempts);
-        }
-
-        if pause.is_none() {
-            tracing::warn!(entity = ?stored.id(), reminder = name, error = %err, "reminder failed, it fires again later");
         }
         self.store_reminders(stored, reminders, pause);
     }

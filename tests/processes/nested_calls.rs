@@ -79,7 +79,7 @@ fn run_node(_: &str) {
                 ["pay-or-undo"] => payer.sender().pay_or_undo().await?,
                 ["pay-slowly"] => payer.once_for("slow")?.pay_slowly().await?,
                 ["afresh"] => {
-                    node.admin().retry_message_afresh(&node.admin().dead_letters("", 1).await?[0].id).await?
+                    node.admin().retry_message_afresh(&node.admin().dead_letters("", 1).await?[0].id).await?;
                 }
                 _ => {}
             }

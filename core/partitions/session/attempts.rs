@@ -212,7 +212,8 @@ impl Attempt {
 
         let effective = list(&self.to_stored().calls.iter().collect::<Vec<_>>(), name_of);
         let remedy = if matches!(self.request, OuterRequest::Stored(..)) {
-            "undo them and run `tumen messages retry --afresh`, or finish the work yourself and run `tumen messages drop`"
+            "once the handler or you have undone them, run `tumen messages retry --afresh`; once the retry can repeat them, run \
+             `tumen messages retry`; or finish the work yourself and run `tumen messages drop`"
         } else {
             "undo them and use another idempotency key, or finish the work yourself"
         };
@@ -241,6 +242,15 @@ impl Attempt {
     fn calls_with(&self, is_wanted: fn(CallOutcome) -> bool) -> impl Iterator<Item = &DerivedCall> {
         self.calls.iter().filter(move |(_, outcome)| is_wanted(*outcome)).map(|(call, _)| call)
     }
+}
+
+/// Describes a half-done run whose schedule was cancelled. `name_of` returns the name of a method.
+pub fn describe_cancelled(run: &FailedAttempts, name_of: &dyn Fn(MessageId) -> String) -> String {
+    format!(
+        "these calls may have taken effect: {}; their schedule was cancelled before its run had finished; undo them or \
+         finish the work yourself, and run `tumen messages drop`",
+        list(&run.calls.iter().collect::<Vec<_>>(), name_of)
+    )
 }
 
 /// Returns whether a call's outcome is unknown, or a handler has passed on the error of such a call.

@@ -157,6 +157,14 @@ impl Order {
         cx.schedule("bill", period).bill()
     }
 
+    fn stop_billing(&mut self, cx: &mut EntityContext<Self>, deletes: bool) {
+        if deletes {
+            cx.delete();
+        } else {
+            cx.cancel_schedule("bill");
+        }
+    }
+
     async fn send_past_rollback(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         tea(cx).sender().take(1).await
     }
@@ -400,6 +408,37 @@ async fn a_paused_schedule_continues_after_a_retry_or_a_drop() {
         }
         assert_nothing_is_left(&cluster).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_letter_accounts_for_a_half_done_run_that_is_cancelled() {
+    for deletes in [false, true] {
+        let cluster = start(u32::MAX).await;
+        order(&cluster).record(10).await.unwrap();
+        order(&cluster).bill_every(SECOND).await.unwrap();
+        assert_eq!(books(&cluster).await, [0, 10]);
+        assert_ne!(Operator::of(&cluster).back_up().await.keys, "");
+
+        order(&cluster).stop_billing(deletes).await.unwrap();
+        assert_eq!(books(&cluster).await, [0, 10]);
+        let letter = dead_letter(&cluster).await;
+        assert_eq!(letter.name, r#"cancelled schedule "bill""#);
+        assert_contains(&letter.error, r#"may have taken effect: stock.take to "tea""#);
+
+        cluster.any_node().admin().drop_message(&letter.id).await.unwrap();
+        assert_eq!(books(&cluster).await, [0, 10]);
+        assert_nothing_is_left(&cluster).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_schedule_runs_immediately() {
+    let cluster = with_paused_schedule().await;
+    for _ in 0..8 {
+        cluster.any_node().admin().retry_message(&dead_letter(&cluster).await.id).await.unwrap();
+        sleep(SECOND / 2).await;
+    }
+    assert_eq!(dead_letter(&cluster).await.name, r#"paused schedule "bill""#);
 }
 
 #[tokio::test(start_paused = true)]

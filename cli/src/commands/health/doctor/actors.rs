@@ -20,7 +20,8 @@ const ADVICE: [(Trouble, &str); 13] = [
     ),
     (
         Trouble::KeepsFailing,
-        "Fix the cause or deploy a fix. This warning clears once the failures stop. A run that hangs never fails by itself: \
+        "Fix the cause or deploy a fix. This warning clears once the failures stop, or once you have retried or dropped the \
+         dead letter that it names. A run that hangs never fails by itself: \
          `tumen actors restart child NAME` aborts it, and a watchdog (`task_watchdog`) does so automatically.",
     ),
     (

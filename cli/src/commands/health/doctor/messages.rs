@@ -47,7 +47,8 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     }
 
     if let Some(reason) = cluster_health::reasons(client, "dead_letters")?.pop() {
-        let advice = "Fix the cause and run `tumen messages retry --all`, or delete them with `tumen messages drop --all`.";
+        let advice = "Fix the cause and run `tumen messages retry --all`, or delete them with `tumen messages drop --all`. \
+            But if an error in `tumen messages dead` lists calls that may have taken effect, follow that error.";
         found.push(Finding::new(
             "dead_letters",
             format!("Some messages or effects were not handled: {}.", reason.message),
