@@ -102,7 +102,7 @@ async fn try_jobs(builder: TestClusterBuilder, edit: &str, jobs: Jobs, stops_all
 }
 
 #[tokio::test]
-#[ignore = "slow: .ci/run simulated runs it"]
+#[ignore = "takes a minute: .ci/full nodes runs it"]
 async fn of_jobs() {
     let mut failures = Vec::new();
     for (edit, jobs) in EDITS {
