@@ -10,6 +10,7 @@
 //! | limit of CPU | control group | none |
 //! | the scrub of tables reads | the disk | through the page cache |
 //! | acknowledgements of a TCP peer | `TCP_INFO`, except under gVisor | none |
+//! | a file system that doesn't last | overlay, aufs, tmpfs, ramfs | none |
 //!
 //! Flushes need no code here. On macOS `fsync` leaves data in the drive's cache, but `File::sync_all` and `File::sync_data`
 //! use `F_FULLFSYNC` there. tumen, redb and lsm-tree flush only with these two.
@@ -28,6 +29,7 @@ use rustix::time::{ClockId, clock_gettime};
 use self::linux as system;
 #[cfg(target_os = "macos")]
 use self::macos as system;
+pub use self::system::is_temporary;
 pub use self::system::{clock_tick, cpu_limit, drop_cached, memory_limits, private_memory};
 pub use self::system::{host_name, loopback, release_free_memory, resident_memory, tcp_progress, threads};
 

@@ -42,11 +42,11 @@ pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use read_back::{Reread, StoreError, check_fits_json, check_read_back, reread, store};
 pub use state_hash::StateHash;
 pub use unknown::{
-    Container, KeptData, Rewrite, Rewrites, SeparateOutcome, SeparateValue, UnknownParts, check_parameters,
+    Container, Rewrite, SeparateOutcome, SeparateValue, UnknownTypes, check_no_rename, check_parameters,
     has_unknown, keep_unknown, keep_unknown_in, mark_parameter, may_have_unknown, resolve_duplicates,
     rewrite,
 };
-pub use write::{encode, encode_into};
+pub use write::{TypedEncoding, encode, encode_into, encode_with_types};
 
 /// The encoding of `None`, with field names. No other value has it.
 pub const NONE: &[u8] = &[tag::NONE];

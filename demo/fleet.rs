@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rand::RngExt;
 use tumen::__cli::shapes::{Cluster, Ready};
-use tumen::config::SETTINGS;
+use tumen::config::{GeneratedSecret, SETTINGS};
 
 use super::DemoError;
 use super::cluster_error::ClusterError;
@@ -186,6 +186,11 @@ impl Fleet {
         command.args(["--bootstrap-expect", &self.founders.to_string()]).args(&self.flags);
         // The node's state is deleted with the fleet.
         command.arg("--state-dir").arg(&self.dir);
+        // The nodes get the user's secrets, so that commands reach them, but leave no records in the user's own directory.
+        for secret in [GeneratedSecret::Cookie, GeneratedSecret::Token] {
+            secret.obtain(Some(&self.dir));
+        }
+        command.env("XDG_STATE_HOME", &self.dir);
         if self.disks {
             command.arg("--data-dir").arg(self.dir.join(name));
         } else {

@@ -189,7 +189,7 @@ pub(crate) fn authorization() -> Option<HeaderValue> {
     if let Some(found) = FOUND.get() {
         return Some(found.clone());
     }
-    let value = format!("Bearer {}", GeneratedSecret::Token.read()?.expose()).parse().ok()?;
+    let value = format!("Bearer {}", GeneratedSecret::Token.read(None)?.expose()).parse().ok()?;
     Some(FOUND.get_or_init(|| value).clone())
 }
 

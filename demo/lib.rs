@@ -241,7 +241,8 @@ impl Demo {
         print_line(&format!(
             "\nthe cluster runs until you press Ctrl-C; try:\n  tumen status --http http://{node}\n  tumen watch --http http://{node}\n  \
              tumen tree --http http://{node}\n  tumen entity get account account-1 --http http://{node}\n  \
-             curl -X PUT -d hello http://{node}/kv/greeting; curl http://{node}/kv/greeting\n\n\
+             curl --oauth2-bearer \"$(tumen token)\" -X PUT -d hello http://{node}/kv/greeting\n  \
+             curl --oauth2-bearer \"$(tumen token)\" http://{node}/kv/greeting\n\n\
              kill, freeze and add nodes on the dashboard: http://{page}/"
         ))?;
         while !self.interrupted.load(Ordering::Relaxed) {

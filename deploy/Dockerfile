@@ -1,4 +1,5 @@
 # Build from the repository's root: docker build -f deploy/Dockerfile -t tumen .
+# Run a node: docker run -v tumen:/var/lib/tumen -e TUMEN_NAME=node-1 tumen
 # The cache mounts require BuildKit. Before Docker 23, set DOCKER_BUILDKIT=1.
 #
 # To build your own program, for example `shop`, let it call `Builder::env`. Copy this file and Dockerfile.dockerignore into
@@ -23,6 +24,7 @@ COPY --from=build /out/bin/tumen /usr/local/bin/
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/tumen
 USER 10001:10001
+# Mount a volume at /var/lib/tumen, or the data and the generated secrets are lost with the container.
 ENV TUMEN_DATA_DIR=/var/lib/tumen/data TUMEN_STATE_DIR=/var/lib/tumen/state
 EXPOSE 7100 8080
 ENTRYPOINT ["tumen"]

@@ -469,6 +469,24 @@ tests:
         eval_time: 10m
         exp_samples: []
 
+  - name: a cluster has no backup for 27 hours, and then its first
+    interval: 1m
+    input_series:
+      - { series: 'up{job="tumen", instance="a"}', values: 1x1700 }
+      - { series: 'tumen_info{job="tumen", instance="a", cluster="shop"}', values: 1x1700 }
+      - { series: 'tumen_backup_age_seconds{job="tumen", instance="a"}', values: _x1620 0+60x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25h59m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 26h6m
+        exp_samples:
+          - { labels: '{alertname="TumenBackupStale", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 27h1m
+        exp_samples: []
+
   - name: the certificate expires in 13 days
     interval: 1m
     input_series:

@@ -236,13 +236,17 @@ groups:
         annotations:
           summary: "Commits to the disk of {{ $labels.instance }} take longer than 250 ms. Run tumen doctor."
           runbook_url: docs/operations/runbooks.md#tumendiskslow
-      # This series doesn't exist until the cluster has had its first backup.
+      # The age doesn't exist until the first backup, so a cluster that was already there 26 hours ago must have one.
+      # Remove this rule if you take no backups.
       - alert: TumenBackupStale
-        expr: min by (job, namespace, cluster, tumen_cluster) (tumen_backup_age_seconds * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes) > 26 * 3600
+        expr: >-
+          min by (job, namespace, cluster, tumen_cluster) (tumen_backup_age_seconds * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes) > 26 * 3600
+          or (tumen:serving_clusters and max_over_time(tumen:serving_clusters[1d] offset 26h)
+          unless on (job, namespace, cluster, tumen_cluster) (tumen_backup_age_seconds * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes))
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The last complete backup of the cluster {{ $labels.tumen_cluster }} is older than 26 hours. Run tumen backup DIR, and check the nightly job."
+          summary: "The cluster {{ $labels.tumen_cluster }} has had no complete backup for 26 hours. Run tumen backup DIR, and check the nightly job."
           runbook_url: docs/operations/runbooks.md#tumenbackupstale
       - alert: TumenCertificateExpires
         expr: tumen_certificate_expiry_timestamp_seconds - time() < 14 * 86400

@@ -28,7 +28,7 @@ spec:
               args: [backup, /backup/nightly, --record-later]
               env: &client
                 - { name: TUMEN_HTTP, value: "https://tumen:8080" }
-                - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
+                - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/read-token }
                 - { name: TUMEN_TLS_CA_FILE, value: /etc/tumen/ca.crt }
               securityContext: &confined { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
               volumeMounts: &mounts
@@ -74,4 +74,5 @@ spec:
               secret:
                 secretName: tumen
                 defaultMode: 0440
-                items: [{ key: token, path: token }, { key: ca.crt, path: ca.crt }]
+                # A backup needs only the role `read`.
+                items: [{ key: read-token, path: read-token }, { key: ca.crt, path: ca.crt }]

@@ -1,7 +1,8 @@
 # Two pods without volumes, with a Lease as their arbiter; see docs/operations/fleet.md. Use it in place of fleet.yaml.
-# Build the image with the Dockerfile, and create the secret first:
-#   openssl rand -hex 32 > cookie; openssl rand -hex 32 > token
-#   kubectl create secret generic fleet --from-file=cookie --from-file=token
+# With the Dockerfile, build the image `tumen`, and the image `shop` of your program. Create the secrets first:
+#   tumen certs init; openssl rand -hex 32 > certs/cookie; openssl rand -hex 32 > certs/token
+#   kubectl create secret generic fleet --from-file=certs/cookie --from-file=certs/token --from-file=certs/ca.crt
+#   kubectl create secret generic fleet-authority --from-file=certs/ca.crt --from-file=certs/ca.key
 apiVersion: v1
 kind: ServiceAccount
 metadata: { name: fleet }
@@ -28,7 +29,7 @@ kind: Service
 metadata: { name: fleet }
 spec:
   selector: { app: fleet }
-  ports: [{ name: http, port: 8080 }]
+  ports: [{ name: https, port: 8080 }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -72,17 +73,27 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: { matchLabels: { app: fleet } }
           matchLabelKeys: [pod-template-hash]
+      # A certificate contains its node's name, so each pod issues its own. Only this container sees the authority's key.
+      # The certificate is valid for a year. Replace a pod that reports `certificate_expires`.
+      initContainers:
+        - name: certificate
+          image: tumen
+          imagePullPolicy: IfNotPresent
+          command: [sh, -ec, 'ln -sf /etc/authority/ca.crt /etc/authority/ca.key /etc/certs; tumen certs issue "$POD" --dir /etc/certs --host fleet --force']
+          env: [&pod { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
+          securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+          volumeMounts:
+            - { name: certs, mountPath: /etc/certs }
+            - { name: authority, mountPath: /etc/authority, readOnly: true }
       containers:
         - name: tumen
-          image: tumen
+          image: shop
           imagePullPolicy: IfNotPresent
           env:
             - { name: TUMEN_ARBITER, value: "kubernetes://fleet" }
-            # Accepts that entities and replicated state, such as the keys of `tumen node`, are lost when all pods stop.
-            # Remove this line if your program has neither. It then can't gain such data unnoticed.
-            - { name: TUMEN_MEMORY_ONLY, value: "true" }
-            # If the program has such data, a takeover requires "true".
-            - { name: TUMEN_ARBITER_MAY_LOSE_DATA, value: "false" }
+            # The arbiter keeps no entities or replicated workers, so a program that has any doesn't start, and neither does
+            # `tumen node`. To keep such data, use kubernetes.yaml. To accept its loss, set TUMEN_MEMORY_ONLY and
+            # TUMEN_ARBITER_MAY_LOSE_DATA to "true".
             # Clears the two directories that the image sets.
             - { name: TUMEN_DATA_DIR, value: "" }
             - { name: TUMEN_STATE_DIR, value: "" }
@@ -102,9 +113,12 @@ spec:
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
-            # The token crosses the pods' network in plain text. Unless a mesh encrypts that, use certificates as in kubernetes.yaml.
-            - { name: TUMEN_HTTP_TLS, value: optional }
-          ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
+            - *pod
+            - { name: TUMEN_TLS_CA_FILE, value: /etc/tumen/ca.crt }
+            - { name: TUMEN_TLS_CERT_FILE, value: "/etc/certs/$(POD).crt" }
+            - { name: TUMEN_TLS_KEY_FILE, value: "/etc/certs/$(POD).key" }
+            - { name: TUMEN_HTTP, value: "https://127.0.0.1:8080" }
+          ports: [{ name: cluster, containerPort: 7100 }, { name: https, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start.
           # `arbiter=may-fail` keeps a pod in the service while the API server is unreachable, or the other pod has crashed.
           # Only calls to actors fail in that time.
@@ -116,6 +130,9 @@ spec:
           volumeMounts:
             - { name: runtime, mountPath: /var/lib/tumen }
             - { name: secrets, mountPath: /etc/tumen, readOnly: true }
+            - { name: certs, mountPath: /etc/certs, readOnly: true }
       volumes:
         - { name: runtime, emptyDir: {} }
         - { name: secrets, secret: { secretName: fleet, defaultMode: 0440 } }
+        - { name: certs, emptyDir: { medium: Memory } }
+        - { name: authority, secret: { secretName: fleet-authority, defaultMode: 0440 } }

@@ -1,6 +1,7 @@
-# Three pods without volumes; see docs/operations/fleet.md. Build the image with the Dockerfile, and create the secret first:
-#   openssl rand -hex 32 > cookie; openssl rand -hex 32 > token
-#   kubectl create secret generic fleet --from-file=cookie --from-file=token
+# Three pods without volumes; see docs/operations/fleet.md. Build the image with the Dockerfile, and create the secrets first:
+#   tumen certs init; openssl rand -hex 32 > certs/cookie; openssl rand -hex 32 > certs/token
+#   kubectl create secret generic fleet --from-file=certs/cookie --from-file=certs/token --from-file=certs/ca.crt
+#   kubectl create secret generic fleet-authority --from-file=certs/ca.crt --from-file=certs/ca.key
 apiVersion: v1
 kind: Service
 metadata: { name: fleet-nodes }
@@ -16,7 +17,7 @@ kind: Service
 metadata: { name: fleet }
 spec:
   selector: { app: fleet }
-  ports: [{ name: http, port: 8080 }]
+  ports: [{ name: https, port: 8080 }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -61,6 +62,18 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: { matchLabels: { app: fleet } }
           matchLabelKeys: [pod-template-hash]
+      # A certificate contains its node's name, so each pod issues its own. Only this container sees the authority's key.
+      # The certificate is valid for a year. Replace a pod that reports `certificate_expires`.
+      initContainers:
+        - name: certificate
+          image: tumen
+          imagePullPolicy: IfNotPresent
+          command: [sh, -ec, 'ln -sf /etc/authority/ca.crt /etc/authority/ca.key /etc/certs; tumen certs issue "$POD" --dir /etc/certs --host fleet --force']
+          env: [&pod { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
+          securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+          volumeMounts:
+            - { name: certs, mountPath: /etc/certs }
+            - { name: authority, mountPath: /etc/authority, readOnly: true }
       containers:
         - name: tumen
           image: tumen
@@ -88,9 +101,12 @@ spec:
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
-            # The token crosses the pods' network in plain text. Unless a mesh encrypts that, use certificates as in kubernetes.yaml.
-            - { name: TUMEN_HTTP_TLS, value: optional }
-          ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
+            - *pod
+            - { name: TUMEN_TLS_CA_FILE, value: /etc/tumen/ca.crt }
+            - { name: TUMEN_TLS_CERT_FILE, value: "/etc/certs/$(POD).crt" }
+            - { name: TUMEN_TLS_KEY_FILE, value: "/etc/certs/$(POD).key" }
+            - { name: TUMEN_HTTP, value: "https://127.0.0.1:8080" }
+          ports: [{ name: cluster, containerPort: 7100 }, { name: https, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start. `arbiter=may-fail` matters once you add an arbiter.
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
@@ -100,6 +116,9 @@ spec:
           volumeMounts:
             - { name: runtime, mountPath: /var/lib/tumen }
             - { name: secrets, mountPath: /etc/tumen, readOnly: true }
+            - { name: certs, mountPath: /etc/certs, readOnly: true }
       volumes:
         - { name: runtime, emptyDir: {} }
         - { name: secrets, secret: { secretName: fleet, defaultMode: 0440 } }
+        - { name: certs, emptyDir: { medium: Memory } }
+        - { name: authority, secret: { secretName: fleet-authority, defaultMode: 0440 } }

@@ -1,7 +1,7 @@
 # Three nodes with disks and TLS. Build the image with the Dockerfile, and create the secret first:
 #   tumen certs init; for n in 0 1 2; do tumen certs issue tumen-$n --host tumen; done
 #   mv certs/ca.key .
-#   openssl rand -hex 32 > certs/cookie; openssl rand -hex 32 > certs/token
+#   for secret in cookie token read-token; do openssl rand -hex 32 > certs/$secret; done
 #   kubectl create secret generic tumen --from-file=certs
 # Each pod can read the keys of the others. Before you scale down, run `tumen drain NODE --leave`.
 apiVersion: v1
@@ -88,6 +88,8 @@ spec:
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
+            # For backup.yaml and for metrics.
+            - { name: TUMEN_HTTP_READ_TOKEN_FILE, value: /etc/tumen/read-token }
             - { name: TUMEN_TLS_CA_FILE, value: /etc/tumen/ca.crt }
             - { name: TUMEN_TLS_CERT_FILE, value: "/etc/tumen/$(TUMEN_NAME).crt" }
             - { name: TUMEN_TLS_KEY_FILE, value: "/etc/tumen/$(TUMEN_NAME).key" }

@@ -20,6 +20,7 @@ pub(crate) mod delayed;
 pub(crate) mod diverged;
 pub(crate) mod inbox;
 pub(crate) mod outbox;
+pub(crate) mod owners;
 pub(crate) mod quorum_waits;
 pub(crate) mod retries;
 pub(crate) mod store;

@@ -38,6 +38,8 @@ pub struct PerNode {
     pub in_place: Arc<InPlace>,
     /// True if each handler first runs on a copy whose result is dropped, for a test.
     pub runs_twice: bool,
+    /// Identifies this build of the program.
+    pub build: u64,
     /// See [`Calendar::read_cron`](tumen_core::entities::Calendar::read_cron).
     pub read_cron: Option<fn(&str) -> Option<Cron>>,
     /// Estimate of the memory of the active entities, in bytes.

@@ -2,15 +2,15 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example bank
-//! curl -d '{"balance": 100}' http://127.0.0.1:8101/entities/account/ann/open
-//! curl -d '{"balance": 0}' http://127.0.0.1:8101/entities/account/ben/open
-//! curl -d '{"to": "ben", "amount": 30}' http://127.0.0.1:8101/entities/account/ann/transfer
-//! curl -d '{"to": "nobody", "amount": 5}' http://127.0.0.1:8101/entities/account/ann/transfer    # is refunded
-//! curl -X POST http://127.0.0.1:8101/entities/account/ann/balance    # 70
-//! curl http://127.0.0.1:8101/total    # 100
+//! curl --oauth2-bearer "$(tumen token)" -d '{"balance": 100}' http://127.0.0.1:8101/entities/account/ann/open
+//! curl --oauth2-bearer "$(tumen token)" -d '{"balance": 0}' http://127.0.0.1:8101/entities/account/ben/open
+//! curl --oauth2-bearer "$(tumen token)" -d '{"to": "ben", "amount": 30}' http://127.0.0.1:8101/entities/account/ann/transfer
+//! curl --oauth2-bearer "$(tumen token)" -d '{"to": "nobody", "amount": 5}' http://127.0.0.1:8101/entities/account/ann/transfer    # is refunded
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/entities/account/ann/balance    # 70
+//! curl --oauth2-bearer "$(tumen token)" http://127.0.0.1:8101/total    # 100
 //!
-//! curl -d '{"is_blocked": true}' http://127.0.0.1:8101/entities/account/ben/block
-//! curl -d '{"to": "ben", "amount": 1}' http://127.0.0.1:8101/entities/account/ann/transfer
+//! curl --oauth2-bearer "$(tumen token)" -d '{"is_blocked": true}' http://127.0.0.1:8101/entities/account/ben/block
+//! curl --oauth2-bearer "$(tumen token)" -d '{"to": "ben", "amount": 1}' http://127.0.0.1:8101/entities/account/ann/transfer
 //! cargo run -- messages failing --http http://127.0.0.1:8101    # the deposit waits
 //! ```
 //!

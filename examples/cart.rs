@@ -2,9 +2,9 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example cart
-//! curl -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
-//! curl -d '{"item": "tea", "count": 2, "hold_seconds": 20}' http://127.0.0.1:8101/entities/cart/ann/add
-//! curl -X POST http://127.0.0.1:8101/entities/stock/tea/available    # 8, and 10 after 20 seconds
+//! curl --oauth2-bearer "$(tumen token)" -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
+//! curl --oauth2-bearer "$(tumen token)" -d '{"item": "tea", "count": 2, "hold_seconds": 20}' http://127.0.0.1:8101/entities/cart/ann/add
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/entities/stock/tea/available    # 8, and 10 after 20 seconds
 //! ```
 
 use std::{collections::BTreeMap, time::Duration};

@@ -3,8 +3,8 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example chat    # then open http://127.0.0.1:8101/?room=lobby
-//! curl -d '{"name": "ann", "text": "hello"}' http://127.0.0.1:8101/entities/room/lobby/say
-//! curl -N 'http://127.0.0.1:8101/entities/room/lobby/events?after=0'    # the same lines as server-sent events
+//! curl --oauth2-bearer "$(tumen token)" -d '{"name": "ann", "text": "hello"}' http://127.0.0.1:8101/entities/room/lobby/say
+//! curl --oauth2-bearer "$(tumen token)" -N 'http://127.0.0.1:8101/entities/room/lobby/events?after=0'    # the same lines as server-sent events
 //! ```
 //!
 //! Each node serves every room. The chat has no login, and needs the feature `ws`.

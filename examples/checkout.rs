@@ -8,11 +8,11 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example checkout
-//! curl -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
-//! curl -d '{"item": "tea", "cents": 450}' http://127.0.0.1:8101/entities/order/1/place
-//! curl 'http://127.0.0.1:8101/indexes/order/open?from=400'      # the open orders of 400 cents or more
-//! curl -X POST http://127.0.0.1:8101/entities/order/1/outcome   # waits, and returns "Shipped"
-//! curl -X POST http://127.0.0.1:8101/entities/order/1/cancel    # false: it is too late
+//! curl --oauth2-bearer "$(tumen token)" -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
+//! curl --oauth2-bearer "$(tumen token)" -d '{"item": "tea", "cents": 450}' http://127.0.0.1:8101/entities/order/1/place
+//! curl --oauth2-bearer "$(tumen token)" 'http://127.0.0.1:8101/indexes/order/open?from=400'      # the open orders of 400 cents or more
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/entities/order/1/outcome   # waits, and returns "Shipped"
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/entities/order/1/cancel    # false: it is too late
 //! ```
 //!
 //! If you set `PROVIDER_URL`, the example posts to `/charge`, `/ship` and `/refund` at that URL. Otherwise it only logs these

@@ -3,9 +3,9 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example matchmaking
-//! curl -d '{"name": "ann"}' http://127.0.0.1:8101/workers/pool/1480/join
-//! curl -d '{"name": "ben"}' http://127.0.0.1:8101/workers/pool/1530/join
-//! curl -d '{"name": "ann"}' http://127.0.0.1:8101/workers/pool/1480/opponent
+//! curl --oauth2-bearer "$(tumen token)" -d '{"name": "ann"}' http://127.0.0.1:8101/workers/pool/1480/join
+//! curl --oauth2-bearer "$(tumen token)" -d '{"name": "ben"}' http://127.0.0.1:8101/workers/pool/1530/join
+//! curl --oauth2-bearer "$(tumen token)" -d '{"name": "ann"}' http://127.0.0.1:8101/workers/pool/1480/opponent
 //! ```
 //!
 //! A player's search widens with each round. When the search reaches the next lower partition, the pool locks the player and offers

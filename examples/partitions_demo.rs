@@ -8,7 +8,7 @@
 //!
 //! `examples/partitions_demo.sh` runs all three nodes together. The partitions are created once three nodes are up. Then
 //! kill one of them and watch its partitions move, restart it and watch it return, or query any node: `curl
-//! localhost:8081/partitions/key?key=user:1001`.
+//! --oauth2-bearer "$(tumen token)" localhost:8081/partitions/key?key=user:1001`.
 #![expect(clippy::print_stdout, reason = "an example speaks to whoever runs it")]
 
 use std::time::Duration;

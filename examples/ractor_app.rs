@@ -2,8 +2,8 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example ractor_app
-//! curl -d '"hello"' http://127.0.0.1:8101/children/room/red/say
-//! curl -X POST http://127.0.0.1:8101/children/room/blue/history
+//! curl --oauth2-bearer "$(tumen token)" -d '"hello"' http://127.0.0.1:8101/children/room/red/say
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/children/room/blue/history
 //! ```
 //!
 //! The cluster restarts and moves the rooms. A room loses its state on each restart or move. To keep the state, use an entity.

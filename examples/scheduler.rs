@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example scheduler
-//! curl -X POST http://127.0.0.1:8101/children/scheduler/scheduler/last_run
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/children/scheduler/scheduler/last_run
 //! ```
 
 use tumen::config::LogFormat;

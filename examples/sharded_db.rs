@@ -2,8 +2,8 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example sharded_db
-//! curl -d '{"cents": 250}' http://127.0.0.1:8101/workers/orders/ann/insert
-//! curl -X POST http://127.0.0.1:8101/workers/orders/ann/total
+//! curl --oauth2-bearer "$(tumen token)" -d '{"cents": 250}' http://127.0.0.1:8101/workers/orders/ann/insert
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/workers/orders/ann/total
 //! ```
 //!
 //! The files in `shards/of-NODE` are working copies. tumen's log and replicas make the data durable, so SQLite needn't sync.

@@ -3,11 +3,11 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example task_queue
-//! curl -d '{"payload": "sign up ann"}' http://127.0.0.1:8101/entities/queue/users/enqueue
-//! curl -d '{"millis": 30000}' http://127.0.0.1:8101/entities/queue/users/lease
-//! curl -d '{"id": 1, "attempt": 1, "then": {"queue": "mail", "payload": "welcome ann"}}' \
+//! curl --oauth2-bearer "$(tumen token)" -d '{"payload": "sign up ann"}' http://127.0.0.1:8101/entities/queue/users/enqueue
+//! curl --oauth2-bearer "$(tumen token)" -d '{"millis": 30000}' http://127.0.0.1:8101/entities/queue/users/lease
+//! curl --oauth2-bearer "$(tumen token)" -d '{"id": 1, "attempt": 1, "then": {"queue": "mail", "payload": "welcome ann"}}' \
 //!     http://127.0.0.1:8101/entities/queue/users/complete
-//! curl --oauth2-bearer "$(cat ~/.local/state/tumen/token)" http://127.0.0.1:8101/entities/queue/mail
+//! curl --oauth2-bearer "$(tumen token)" http://127.0.0.1:8101/entities/queue/mail
 //! ```
 //!
 //! Each change stores the whole entity, so spread a long queue over several keys, such as `mail-0` to `mail-63`.

@@ -662,7 +662,7 @@ impl<C> Builder<C> {
 
     /// Allows cross-origin requests from web pages at these origins, such as `https://shop.example`. These pages can
     /// send the application's HTTP messages, watch its events and open the sockets of a `SocketUpgrade`, and may
-    /// include their cookies. They still need a token if the node has one, or approval from [`Self::authorize`]. They
+    /// include their cookies. They still need a token, or approval from [`Self::authorize`]. They
     /// cannot access any other route.
     ///
     /// ```no_run
@@ -682,7 +682,7 @@ impl<C> Builder<C> {
     /// [`Self::allow_sending`].
     ///
     /// A token keeps the permissions of its role. Once you set a hook, every other route that requires a role needs a
-    /// token, even for requests from the node's own machine.
+    /// token, even with `http_open`.
     ///
     /// The hook receives no cross-origin request, unless [`Self::allow_origins`] lists the origin. The hook has the
     /// same timeout as a call, and runs again every 30 s for an open stream. If it returns an error or panics, access

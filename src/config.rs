@@ -92,8 +92,8 @@ settings_table! {
         /// `data/CLUSTER/NAME` in `state_dir` by default. Any other node, and a node that listens on port 0, needs this
         /// setting, `memory_only` or an `arbiter`.
         maybe data_dir: PathBuf;
-        /// Directory for the default data directories, and for a small file that lists the other members of the cluster.
-        /// A restarted node uses this file to find them, and to notice that its `data_dir` has changed. Nodes may share the
+        /// Directory for the default data directories, the generated secrets, and a file that lists the cluster's other members.
+        /// A restarted node uses that list to find them, and to notice that its `data_dir` has changed. Nodes may share the
         /// directory. The default is `$XDG_STATE_HOME/tumen`, or else `~/.local/state/tumen`. The node writes no such file
         /// if the operating system chose the port of `listen`.
         maybe state_dir: PathBuf;
@@ -270,7 +270,7 @@ settings_table! {
     "Secrets" {
         /// Secret that all nodes of a cluster share, with at least 16 bytes. It authenticates the nodes and their encrypted
         /// connections. Without it the node connects only to nodes on its own machine, and uses the file `cookie` that it
-        /// generates in `$XDG_STATE_HOME/tumen`, or else in `~/.local/state/tumen`.
+        /// generates in `state_dir`.
         maybe cookie: Secret;
         /// File that contains the cookie, as an alternative to `cookie`. To rotate the cookie, write several cookies
         /// into the file, one per line. The node presents the first cookie and accepts all of them. SIGHUP or
@@ -279,7 +279,7 @@ settings_table! {
         maybe cookie_file: PathBuf;
         /// Token that HTTP requests must present (`Authorization: Bearer …`), except for `GET /health` and `GET /ready`.
         /// Without it the node serves HTTP only to its own machine, and generates the file `token` next to its cookie.
-        /// The routes and methods that your program declares then need no token.
+        /// Requests then need that token, which `tumen token` prints.
         maybe http_token: Secret;
         /// File with the token, as an alternative to `http_token`. It may contain several tokens, one per line; the node
         /// accepts each of them. SIGHUP or `tumen reload` reads the file again.

@@ -66,7 +66,7 @@
 //! gets an ordinary error response instead. `/openapi.json` contains the schemas of an item and of the two final events.
 //!
 //! ```text
-//! $ curl -N 127.0.0.1:8080/children/build/7/tail -H 'content-type: application/json' -d '{"from": 9}'
+//! $ curl --oauth2-bearer "$(tumen token)" -N 127.0.0.1:8080/children/build/7/tail -H 'content-type: application/json' -d '{"from": 9}'
 //! : open
 //! id: 0
 //!

@@ -184,7 +184,7 @@ mod outside_changes;
 mod replicated;
 mod replies;
 mod state_machine;
-mod unknown;
+pub(crate) mod unknown;
 mod whole_state;
 pub(crate) mod worker_ref;
 

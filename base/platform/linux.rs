@@ -43,6 +43,16 @@ pub fn host_name() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
 }
 
+/// Returns whether an existing path lies in a container's own layer or in memory, by the type of its file system.
+pub fn is_temporary(path: &Path) -> bool {
+    // These are the magic numbers of `statfs(2)` and of aufs. The width of their field depends on the architecture.
+    const OVERLAY: u32 = 0x794c_7630;
+    const AUFS: u32 = 0x6175_6673;
+    const TMPFS: u32 = 0x0102_1994;
+    const RAMFS: u32 = 0x8584_58f6;
+    rustix::fs::statfs(path).is_ok_and(|found| matches!(found.f_type as u32, OVERLAY | AUFS | TMPFS | RAMFS))
+}
+
 /// Returns the loopback interface of this process. `None` if the system does not identify it. A rejected connection to
 /// a loopback address then proves nothing, and other nodes wait until the lease has expired.
 pub fn loopback() -> Option<Loopback> {

@@ -68,6 +68,11 @@ pub const fn tcp_progress(_: std::os::fd::BorrowedFd<'_>) -> Option<TcpProgress>
     None
 }
 
+/// Always `false`: containers on macOS run Linux, and no home directory is in memory.
+pub const fn is_temporary(_: &std::path::Path) -> bool {
+    false
+}
+
 /// macOS has no containers that limit the CPU.
 pub const fn cpu_limit() -> Option<f64> {
     None

@@ -70,6 +70,9 @@ enum Command {
     Data(recovery::data::DataCommand),
     /// Create certificates for TLS.
     Certs(security::certs::CertsArgs),
+    /// Print the HTTP token that nodes on this machine generate if none is configured, as in `curl --oauth2-bearer
+    /// "$(tumen token)" URL`. It is read from TUMEN_STATE_DIR, or else from the user's state directory.
+    Token,
     /// Print a completion script for a shell.
     Completions(completions::CompletionsArgs),
 }
@@ -92,6 +95,7 @@ pub fn main() -> ExitCode {
         Command::Bench(args) => bench::run(&args),
         Command::Data(command) => exit_code(command.run().map(|()| ExitCode::SUCCESS)),
         Command::Certs(args) => security::certs::run(args),
+        Command::Token => exit_code(security::token::run()),
         Command::Ready(args) => exit_code(health::ready::run(&args)),
         Command::Operator(command) => exit_code(command.run()),
         Command::Completions(args) => exit_code(completions::run(&args, &Cli::command())),

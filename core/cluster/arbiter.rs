@@ -25,9 +25,11 @@ pub use self::permit::Permit;
 pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};
 pub use self::watch::{Action, Config, LocalFacts, Obstacle, Role, Watch};
+use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::{Mode, Snapshot};
+use crate::ids::GroupId;
 
 /// A problem that the health check reports about the arbiter, the cluster's external tie-breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,13 +88,27 @@ pub fn has_outsiders(snapshot: &Snapshot) -> bool {
     snapshot.members.iter().any(|member| is_outsider(&member.info))
 }
 
-/// Returns whether a change that the arbiter's copy covers is acknowledged only once the copy has it: in `strong`, if no
-/// member has a disk.
+/// Returns whether a change that the arbiter's copy covers is acknowledged only once the copy has it: in `strong`, if a write
+/// quorum can be without disks.
 pub fn is_copy_awaited(snapshot: &Snapshot) -> bool {
-    let relies_on_copy = |node: &NodeInfo| node.shows(Mark::InMemory) && node.shows(Mark::KeepsCopy);
-    snapshot.servers().all(|member| relies_on_copy(&member.info))
+    snapshot.servers().all(|member| member.info.shows(Mark::KeepsCopy))
+        && may_quorum_lack_disks(snapshot)
         && snapshot.users().spec.mode == Mode::Strong
         && !has_outsiders(snapshot)
+}
+
+fn may_quorum_lack_disks(snapshot: &Snapshot) -> bool {
+    let servers = snapshot.servers().count();
+    let in_memory = snapshot.servers().filter(|member| member.info.shows(Mark::InMemory)).count();
+    // Nodes of 0.2.0 wait only if no member has a disk, and a takeover must not expect more of the copy than it has.
+    if !snapshot.is_at(Release::V0_3_0) {
+        return in_memory == servers;
+    }
+
+    // Of up to two replicas, one continues alone. Of three or more, and of the voters, two can suffice.
+    let replicas = snapshot.group(GroupId::Names).map_or(1, |names| names.spec.replication as usize);
+    let smallest_quorum = if replicas.min(servers) <= 2 { 1 } else { 2 };
+    in_memory >= smallest_quorum
 }
 
 /// Returns whether the cluster's entities and replicated state would be lost with the one member that still serves.

@@ -206,6 +206,38 @@ impl Value {
         self.holds_kept.load(Ordering::Relaxed)
     }
 
+    /// True if the value's own note has data that isn't empty.
+    pub(super) fn has_unknown_content(&self) -> bool {
+        self.own_unknown_hash() != 0
+    }
+
+    /// Hash of the data in the notes of this value and of those inside it. Empty fields don't count, and no data gives 0.
+    pub(super) fn unknown_hash(&self) -> u64 {
+        if !self.holds_kept() {
+            return 0;
+        }
+        let inside =
+            self.children.iter().map(|child| child.unknown_hash().wrapping_mul(child.name_hash() | 1));
+        inside.fold(self.own_unknown_hash(), u64::wrapping_add)
+    }
+
+    fn own_unknown_hash(&self) -> u64 {
+        let hash = |value: &Arc<Self>| mix(value.name_hash(), value.unordered);
+        match self.kept().map(|kept| &**kept) {
+            Some(Kept::Instead(stored)) => hash(stored),
+            Some(Kept::More(more)) => {
+                more.iter().filter(|value| !value.is_blank()).map(hash).fold(0, u64::wrapping_add)
+            }
+            Some(Kept::Absent) | None => 0,
+        }
+    }
+
+    /// Returns the name of a field of this struct that the program doesn't know, and that isn't empty.
+    pub(super) fn unknown_field(&self) -> Option<&str> {
+        let Kept::More(more) = &**self.kept()? else { return None };
+        more.iter().find(|field| !field.is_blank())?.name.as_deref()
+    }
+
     /// Encodes the value as it is stored: with the data of its notes.
     pub(super) fn encode(&self) -> Vec<u8> {
         self.encode_edited(&|_| None)

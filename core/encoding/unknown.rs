@@ -12,37 +12,38 @@
 //! |---|---|
 //! | `compare` | finds the stored data that the program doesn't know |
 //! | `sampling` | notices such data in a value that is too large for that |
-//! | `carry` | moves it into the changed value |
-//! | `lists` | decides which elements of two lists are the same |
-//! | `moves`, `origins` | follow values to other places, also between a state and its items |
+//! | `carry` | keeps it with the structs that stay in their places |
+//! | `lists` | pairs the elements of two lists |
+//! | `moves`, `origins` | follow structs to other places, also between a state and its items |
 //! | `duplicates` | opens a state that has one field under two names |
 //! | `parameters` | rejects a message whose unknown data would be ignored |
-//! | `changes` | does all this for a state that a log of changes modifies |
-//! | `keys` | finds the keys under which a change stores its values |
+//! | `renames` | notices a renamed field in the types whose names aren't recorded |
+//! | `types` | finds the changes of a replicated worker that could overwrite it |
 
 mod carry;
-mod changes;
 mod compare;
 mod duplicates;
-mod keys;
 mod lists;
 mod moves;
 mod origins;
 mod parameters;
+mod renames;
 mod sampling;
 #[cfg(test)]
 mod tests;
+mod types;
 
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::changes::{KeptData, Rewrites, UnknownParts};
 pub use self::duplicates::resolve_duplicates;
 pub use self::moves::{Container, SeparateOutcome, SeparateValue, keep_unknown_in};
 pub use self::parameters::{check_parameters, mark_parameter};
+pub use self::renames::check_no_rename;
 pub use self::sampling::may_have_unknown;
+pub use self::types::UnknownTypes;
 use super::read::parse;
 use super::tree::Value;
 use super::{Error, decode, encode};

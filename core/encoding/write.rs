@@ -28,10 +28,41 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
 /// As [`encode`].
 #[inline]
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), Error> {
-    let mut writer = Writer { out: std::mem::take(out), names: KnownNames::new(), next_name: 0, depth: 0 };
+    let mut writer = Writer::new(std::mem::take(out));
     let written = value.serialize(&mut writer);
     *out = writer.out;
     written
+}
+
+/// Same as [`encode`], and also notes the type of each struct, which the bytes don't contain.
+///
+/// # Errors
+/// As [`encode`].
+pub fn encode_with_types<T: Serialize + ?Sized>(value: &T) -> Result<TypedEncoding, Error> {
+    let mut writer = Writer::new(Vec::new());
+    writer.types = Some(Box::default());
+    value.serialize(&mut writer)?;
+    Ok(TypedEncoding { bytes: writer.out, ..*writer.types.unwrap_or_default() })
+}
+
+/// An encoded value, with the types of its structs.
+#[derive(Debug, Default)]
+pub struct TypedEncoding {
+    /// The result of [`encode`].
+    pub bytes: Vec<u8>,
+    /// The name of each struct's type, and of its variant if it is one, in the order of the bytes.
+    pub(super) structs: Vec<StructName>,
+    /// True if it may contain a struct with `flatten`, whose name serde doesn't pass.
+    pub(super) has_flattened: bool,
+}
+
+pub(super) type StructName = [&'static str; 2];
+
+impl TypedEncoding {
+    #[cold]
+    fn add_struct(&mut self, name: StructName) {
+        self.structs.push(name);
+    }
 }
 
 struct Writer {
@@ -40,9 +71,16 @@ struct Writer {
     /// Position after the name that was written last.
     next_name: usize,
     depth: u16,
+    /// Set by [`encode_with_types`].
+    types: Option<Box<TypedEncoding>>,
 }
 
 impl Writer {
+    #[inline]
+    fn new(out: Vec<u8>) -> Self {
+        Self { out, names: KnownNames::new(), next_name: 0, depth: 0, types: None }
+    }
+
     #[inline]
     fn enter(&mut self) -> Result<(), Error> {
         self.depth += 1;
@@ -137,8 +175,11 @@ impl Writer {
     }
 
     #[inline]
-    fn start_fields(&mut self, len: usize) -> Result<Fields<'_>, Error> {
+    fn start_fields(&mut self, name: StructName, len: usize) -> Result<Fields<'_>, Error> {
         self.enter()?;
+        if let Some(types) = &mut self.types {
+            types.add_struct(name);
+        }
         if len <= tag::SMALL_LEN_MAX {
             self.out.push(tag::STRUCT + len as u8);
         } else {
@@ -485,26 +526,29 @@ impl<'a> Serializer for &'a mut Writer {
                 self.out.push(tag::MAP);
                 self.write_length(len);
             }
-            None => self.out.push(tag::OPEN_MAP),
+            None => {
+                self.out.push(tag::OPEN_MAP);
+                self.types.iter_mut().for_each(|types| types.has_flattened = true);
+            }
         }
         Ok(Entries { writer: self, declared_len: len, count: 0 })
     }
 
     #[inline]
-    fn serialize_struct(self, _: &'static str, len: usize) -> Result<Fields<'a>, Error> {
-        self.start_fields(len)
+    fn serialize_struct(self, name: &'static str, len: usize) -> Result<Fields<'a>, Error> {
+        self.start_fields([name, ""], len)
     }
 
     fn serialize_struct_variant(
         self,
-        _: &'static str,
+        name: &'static str,
         _: u32,
         variant: &'static str,
         len: usize,
     ) -> Result<Fields<'a>, Error> {
         self.out.push(tag::VARIANT);
         self.write_name(variant);
-        self.start_fields(len)
+        self.start_fields([name, variant], len)
     }
 }
 

@@ -5,8 +5,10 @@
 //! | one for each index | a value, then its entity's key | length of the value (u16) |
 //! | [`MARKS`] | `index:`, then that collection | [`IndexProgress`] |
 //! | [`MARKS`] | [`STAMP`] | [`Stamp`] |
+//! | [`MARKS`] | [`CHECKS`] | [`Checks`] |
 //! | [`MARKS`] | [`UNSAMPLED`] | nothing |
 
+mod checks;
 pub mod found;
 mod parts;
 pub mod requests;
@@ -14,6 +16,7 @@ mod stamp;
 
 use bytes::Buf;
 
+pub use self::checks::Checks;
 pub use self::parts::PartType;
 pub use self::stamp::Stamp;
 #[cfg(doc)]
@@ -31,6 +34,8 @@ pub const VALUES_MAX: usize = 64;
 pub const INDEXES_MAX: usize = 16;
 /// Key of the stamp.
 pub const STAMP: &[u8] = b"index.stamp";
+/// Key of the row with the [`Checks`].
+pub const CHECKS: &[u8] = b"index.checks";
 /// Key of a row that exists while a primary has changed indexes whose samples are not complete.
 pub const UNSAMPLED: &[u8] = b"index.unsampled";
 
@@ -48,6 +53,8 @@ pub struct IndexInfo {
     pub parts: &'static [PartType],
     /// True if HTTP offers it.
     pub is_http: bool,
+    /// True if its function only returns fields, so that the fingerprint covers all of its code.
+    pub is_plain: bool,
     /// Its [`fingerprint`]. A lookup needs the same one on every primary.
     pub fingerprint: u64,
     /// The `STATE_VERSION` of its kind.

@@ -22,6 +22,8 @@ pub const RESTORE: MessageId = MessageId(0x656e_7469_7479_0006);
 pub const WAITERS: MessageId = MessageId(0x656e_7469_7479_0007);
 /// An [`Export`](super::backup::Export). The reply is an [`ExportPage`](super::backup::ExportPage).
 pub const EXPORT: MessageId = MessageId(0x656e_7469_7479_0008);
+/// The message in the [`Envelope`] of a [`CALL`] that writes an entity again, without its hooks.
+pub const REWRITE: MessageId = MessageId(0x656e_7469_7479_0009);
 
 /// A message of the application for one entity.
 ///

@@ -49,7 +49,8 @@ pub struct RoutingTable {
     generation: Generation,
     /// Set once all members can derive the keys of nested calls.
     deriving_cluster: Option<ClusterId>,
-    stores_attempts: bool,
+    /// Whether the cluster's version is at least 0.3.0.
+    is_at_0_3: bool,
     nodes: Box<[NodeBoot]>,
     users: Option<GroupRoutes>,
     names: Option<GroupRoutes>,
@@ -81,7 +82,7 @@ impl Default for RoutingTable {
             version: Version::ZERO,
             generation: Generation::ZERO,
             deriving_cluster: None,
-            stores_attempts: false,
+            is_at_0_3: false,
             nodes: [].into(),
             users: None,
             names: None,
@@ -112,7 +113,7 @@ impl RoutingTable {
             version: snapshot.version,
             generation: snapshot.generation,
             deriving_cluster: Some(snapshot.cluster),
-            stores_attempts: snapshot.is_at(Release::V0_3_0),
+            is_at_0_3: snapshot.is_at(Release::V0_3_0),
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
@@ -131,7 +132,12 @@ impl RoutingTable {
     /// Whether the cluster's version allows storing [failed attempts](crate::partitions::session::attempts), and the
     /// [history](crate::partitions::session::keys::KeyHistory) of idempotency keys.
     pub const fn stores_attempts(&self) -> bool {
-        self.stores_attempts
+        self.is_at_0_3
+    }
+
+    /// Whether the cluster's version allows storing and sending which indexes are [checked](crate::entities::indexes::Checks).
+    pub const fn knows_checks(&self) -> bool {
+        self.is_at_0_3
     }
 
     /// The members that are neither away nor lost. Only they can have a lease.

@@ -24,6 +24,7 @@ use tumen_actors::trace::{self, Step};
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::handlers::{condition, origin};
 use tumen_core::entities::messages::MessageLocation;
+use tumen_core::entities::requests::REWRITE;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::reject_reason::{RejectReason, invalid, runtime_rejection};
@@ -53,6 +54,11 @@ impl Instance {
             Self::Live(entity) => entity.scope(),
             Self::NotLoaded(scope) => scope,
         }
+    }
+
+    /// Returns whether the entity has no object, and no timers or tasks that wait for one.
+    fn is_dormant(&self) -> bool {
+        matches!(self, Self::NotLoaded(scope) if scope.previous_timers.is_none() && scope.spawner.used().is_none())
     }
 }
 
@@ -204,7 +210,11 @@ impl HandlerRun {
             body.advance(start);
         }
 
-        if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
+        // A rewrite visits every entity, so it must not start their timers and tasks.
+        let is_dormant = matches!(trigger, Trigger::Message(REWRITE, _)) && instance.is_dormant();
+        if runs_twice
+            && !is_dormant
+            && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {
             let run = run.as_ref().map(Run::duplicate);
             let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone(), run);
@@ -215,7 +225,11 @@ impl HandlerRun {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
                 oversight
-                    .run(HandlerKind::Start, 0, activate(oversight, scope, stored.clone()).boxed())
+                    .run(
+                        HandlerKind::Start,
+                        0,
+                        activate(oversight, scope, stored.clone(), is_dormant).boxed(),
+                    )
                     .await??
             }
         };
@@ -235,7 +249,7 @@ impl HandlerRun {
                 error: error @ (CallError::Overloaded | CallError::Fenced { changed: false }),
                 outcome,
             }) => {
-                let entity = unused.take_if(|entity| !entity.scope().spawner.has_staged());
+                let entity = unused.take_if(|entity| !is_dormant && !entity.scope().spawner.has_staged());
                 Ok(HandlerResult {
                     reply: Err(error),
                     update: None,
@@ -245,16 +259,22 @@ impl HandlerRun {
                     attempt: None,
                 })
             }
+            ended if is_dormant => Ok(HandlerResult { entity: None, ..ended?? }),
             ended => Ok(ended??),
         }
     }
 }
 
+/// Loads the object, and runs its hook unless it is dropped after one handler.
 async fn activate(
     oversight: &Oversight,
     scope: Box<EntityScope>,
     stored: Option<EntityRecord>,
+    stays_dormant: bool,
 ) -> Result<Object, CallError> {
+    if stays_dormant {
+        return Ok(Object::new(oversight.kind.code.load(scope, stored).await?));
+    }
     oversight.kind.counters.activations.fetch_add(1, Ordering::Relaxed);
     let mut entity = Object::new(oversight.kind.code.load(scope, stored).await?);
     entity.handle(Trigger::Activate).await.inspect_err(|err| oversight.record_failed_start(err))?;

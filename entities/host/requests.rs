@@ -13,7 +13,7 @@ use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::indexes::requests::{CHECK, FIND};
 use tumen_core::entities::messages::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED, LIST_EFFECTS,
-    ORDER, SEND,
+    LIST_OWNERS, ORDER, SEND,
 };
 use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
@@ -26,7 +26,7 @@ use super::orders;
 use super::{EntityHost, restores};
 use crate::handlers::batch::BATCH_LEN;
 use crate::handlers::mailboxes;
-use crate::messages::{dead_letters, delayed, inbox};
+use crate::messages::{dead_letters, delayed, inbox, owners};
 use crate::partition::reads::Finished;
 use crate::replies::{encode_reply, malformed};
 use crate::watches::{long_polls, waits};
@@ -115,6 +115,10 @@ impl EntityHost {
                 (Ok(()), LIST_DELAYED) => {
                     let body = delivery.body.clone();
                     self.reads.answer_later(delivery, move |table| delayed::list(table, &body));
+                }
+                (Ok(()), LIST_OWNERS) => {
+                    let body = delivery.body.clone();
+                    self.reads.answer_later(delivery, move |table| owners::list(table, &body));
                 }
                 (Ok(()), DROP_DELAYED) => self.prefetch(delivery, delayed::prefetch),
                 (Ok(()), DROP_ALL) => self.handle_drop_all(delivery),

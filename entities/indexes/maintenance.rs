@@ -1,7 +1,7 @@
 //! Opens the indexes of a partition, samples, builds and checks them in the background, and admits lookups.
 //!
 //! ```text
-//!  new primary ─▶ stamp ─┬─ the former primary maintained the index ─▶ sample ─▶ it answers, and is checked once
+//!  new primary ─▶ stamp ─┬─ the former primary maintained the index ─▶ sample ─▶ it is checked once, quickly if the build is new
 //!                        │                                               └─ a difference, in any partition of the node ─┐
 //!                        └─ otherwise ─▶ its rows are deleted ─▶ Building ─▶ Ready        ◀─────────────────────────────┘
 //! ```
@@ -19,6 +19,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
 use tumen_actors::alarm::Alarm;
 use tumen_actors::calls::delivery::{Delivery, PendingReply};
 use tumen_actors::table::{Table, from_caches};
@@ -47,6 +48,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const FINISH_WITHIN: Duration = Duration::from_millis(500);
 /// Number of jobs above which a requested check is `Overloaded`.
 const JOBS_MAX: usize = 1024;
+/// Time for which lookups wait for the check of a new build. Later ones are marked, so that a deploy doesn't stop them.
+const AWAIT_CHECK_FOR: Duration = Duration::from_secs(2);
+/// A lookup waits only if it then has this much time left for its retry.
+const RETRY_WITHIN: Duration = Duration::from_millis(300);
 
 pub(crate) struct Indexes {
     all: Vec<Maintained>,
@@ -64,6 +69,8 @@ pub(crate) struct Indexes {
     was_unsampled: bool,
     /// The indexes that lookups may read without this worker, for as long as it keeps this.
     published: Option<Arc<OpenPartition>>,
+    /// The end of [`AWAIT_CHECK_FOR`].
+    awaits_checks_until: Instant,
 }
 
 enum Step {
@@ -96,6 +103,7 @@ impl Indexes {
             jobs: FuturesUnordered::new(),
             needs_plan: false,
             published: None,
+            awaits_checks_until: partition.now.instant + AWAIT_CHECK_FOR,
             may_have_lost_rows: false,
             was_unsampled: opening::has_unsampled_changes(partition)
                 && opening::own_stamp(partition).is_none(),
@@ -185,9 +193,17 @@ impl Indexes {
             }
         };
 
+        let is_checked = self.all[place].is_checked;
+        let may_wait = partition.now.instant < self.awaits_checks_until
+            && delivery.deadline > self.awaits_checks_until + RETRY_WITHIN;
+        if !is_checked && may_wait && find.wanted != Wanted::Status {
+            return Some(PendingReply { delivery, reply: Err(CallError::NotReady) });
+        }
+
+        let unchecked = u32::from(!is_checked && partition.router.routing_table().knows_checks());
         let index = ReadyIndex::new(self.all[place].index.collection(), &ready);
         let is_short = find.wanted != Wanted::Count;
-        let read = move |table: &Table| encode_reply(&index.find(table, &find)?);
+        let read = move |table: &Table| encode_reply(&Findings { unchecked, ..index.find(table, &find)? });
         if is_short && let Some(reply) = from_caches(|| read(partition.records.table())) {
             return Some(PendingReply { delivery, reply });
         }
@@ -269,7 +285,11 @@ impl Indexes {
     fn run(&mut self, partition: &Partition, step: Step) {
         match step {
             Step::Round { place, round, turn } => {
+                let was_checked = self.all[place].is_checked;
                 self.all[place].end_round(partition, round);
+                if self.all[place].is_checked && !was_checked {
+                    opening::record_checks(partition, &self.all);
+                }
                 drop(turn);
             }
             Step::Sampled { place, comparison } => self.all[place].end_sample(partition, comparison),
@@ -314,7 +334,8 @@ impl Indexes {
 
         let may_run = |it: &Maintained| is_open && it.sample == Sample::Passed && !it.is_paused;
         let build = self.all.iter().position(|it| may_run(it) && it.is_unready);
-        let check = self.all.iter().position(|it| may_run(it) && it.check.is_some());
+        let check = self.all.iter().position(|it| may_run(it) && !it.is_checked);
+        let check = check.or_else(|| self.all.iter().position(|it| may_run(it) && it.check.is_some()));
         self.next = match build {
             None if !is_open || self.all.iter().any(|it| it.is_paused) => {
                 Some(maintenance_timer::sleep(RETRY_PAUSE).map(|()| Step::Retry).boxed())
@@ -325,7 +346,7 @@ impl Indexes {
 
     fn publish(&self, partition: &Partition, differences: usize) -> Arc<OpenPartition> {
         let table = partition.records.table();
-        let sampled = self.all.iter().filter(|it| it.sample == Sample::Passed);
+        let sampled = self.all.iter().filter(|it| it.sample == Sample::Passed && it.is_checked);
         let ready = sampled
             .filter_map(|it| Some((address_of(it.index.info().fingerprint), it.index.ready_in(table)?)));
         let open = Arc::new(OpenPartition {

@@ -20,7 +20,7 @@ use super::index_rows::ReadyIndex;
 #[derive(Debug, Default)]
 pub(crate) struct OpenIndexes(RwLock<Vec<Weak<OpenPartition>>>);
 
-/// A partition's indexes that are complete, and have passed their samples. Its worker owns it, and replaces it whenever the
+/// A partition's indexes that are complete, and have passed their samples and checks. Its worker owns it, and replaces it whenever the
 /// state of an index changes.
 pub(crate) struct OpenPartition {
     pub(crate) slot: Arc<WorkerSlot>,

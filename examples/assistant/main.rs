@@ -7,7 +7,8 @@
 //! ```
 //!
 //! By default, a stand-in generates the answers. To use a real model, set `MODEL_URL` to a chat completions endpoint, such as
-//! `http://127.0.0.1:8080/v1/chat/completions`. `MODEL_NAME` and `MODEL_KEY` are sent to that server. The example has no login.
+//! `http://127.0.0.1:8080/v1/chat/completions`. `MODEL_NAME` and `MODEL_KEY` are sent to that server. The example has no login,
+//! so anybody who reaches its port can use the model.
 
 mod conversation;
 mod model;
@@ -42,7 +43,8 @@ async fn main() -> Result<()> {
     let routes =
         Router::new().route("/", get(Html(include_str!("page.html")))).route("/page.js", get(script));
 
-    let node = application(Node::builder("assistant", "node-1")).env();
+    // The page has no token. Without a login, the hook lets every visitor use every conversation.
+    let node = application(Node::builder("assistant", "node-1")).env().authorize(async |_| Ok(true));
     node.provide(Model::from_env()?).routes(routes).start().await?.run_until_signal().await
 }
 

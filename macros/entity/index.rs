@@ -5,8 +5,8 @@ use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::ext::IdentExt;
 use syn::token::Paren;
 use syn::{
-    Attribute, Error, ImplItemFn, LitInt, Meta, ReceiverKind, Result, ReturnType, Signature, Type,
-    parenthesized,
+    Attribute, Error, Expr, ImplItemFn, LitInt, Meta, ReceiverKind, Result, ReturnType, Signature, Stmt,
+    Type, parenthesized,
 };
 
 use crate::block::Target;
@@ -66,9 +66,13 @@ impl Indexes {
         } else {
             quote_spanned!(span=> with_key(#name, |entity, key, values| values.add(<#ty>::#method(entity, key))))
         };
+        // After an edit under `was`, the fingerprint no longer covers the code.
+        let is_plain = former.is_none()
+            && matches!(&function.block.stmts[..], [Stmt::Expr(value, None)] if is_plain_field(value));
+        let plain = is_plain.then(|| quote!(.plain()));
         let index = quote_spanned! {span=>
             ::tumen::index::Index::<#ty, #value>::#constructor
-                .was(#first_name).source(#source).describe(#description) #version #http
+                .was(#first_name).source(#source).describe(#description) #version #http #plain
         };
 
         let cfg = copy(&function.attrs, "cfg");
@@ -88,6 +92,17 @@ impl Indexes {
             }
         });
         Ok(())
+    }
+}
+
+/// Returns whether an expression only reads fields of `self`, and so calls no code that could change.
+fn is_plain_field(value: &Expr) -> bool {
+    match value {
+        Expr::Path(path) => path.path.is_ident("self"),
+        Expr::Field(field) => is_plain_field(&field.base),
+        Expr::Reference(reference) => is_plain_field(&reference.expr),
+        Expr::Tuple(tuple) => tuple.elems.iter().all(is_plain_field),
+        _ => false,
     }
 }
 

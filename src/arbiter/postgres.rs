@@ -46,11 +46,22 @@ const TABLE: &str = "$table";
 const TABLES: &str = "FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
                       WHERE relname = 'tumen_arbiter' AND relpersistence <> 't'";
 
-/// A standby rejects `READ WRITE`. A pooler may lead to a standby at any time, and its record may be stale.
-///
 /// A server that waits for a lock doesn't notice that its client has left, so retries would use up its connections.
-const BEGIN: &str = "BEGIN; SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL lock_timeout = '1s'; \
+const BEGIN: &str = "BEGIN; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s'; \
                      SET LOCAL idle_in_transaction_session_timeout = '10s'";
+
+/// Rejects a standby. A pooler may lead to one at any time, and its record may be stale.
+const CHECK_PRIMARY: &str = "SET TRANSACTION READ WRITE";
+
+/// Also rejects a primary that an operator has made read-only, because another server may have replaced it. A setting of the
+/// database or the role reaches only new sessions, so the catalogue is read too.
+const CHECK_WRITABLE: &str = "DO $$ BEGIN IF current_setting('transaction_read_only')::bool OR ( \
+    SELECT split_part(setting, '=', 2)::bool FROM pg_db_role_setting, unnest(setconfig) AS setting \
+    WHERE split_part(setting, '=', 1) = 'default_transaction_read_only' \
+    AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) \
+    AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user)) \
+    ORDER BY setrole DESC, setdatabase DESC LIMIT 1) \
+    THEN RAISE read_only_sql_transaction USING MESSAGE = 'the server is read-only'; END IF; END $$";
 
 const BIND: &str = "SELECT set_config('tumen.key', $1, true) IS NULL, set_config('tumen.expected', $2, true) IS NULL, \
                     set_config('tumen.text', $3, true) IS NULL";
@@ -85,6 +96,10 @@ impl Location for DatabaseUrl {
         let server = self.servers.first().filter(|server| !server.is_socket())?;
         let host = server.address.map_or_else(|| server.host.clone(), |address| address.to_string());
         Some(Address::new(host, server.port))
+    }
+
+    fn is_local(&self) -> bool {
+        self.servers.iter().all(settings::Server::is_local)
     }
 
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
@@ -134,6 +149,8 @@ struct Values<'a> {
 
 struct Connection {
     client: Client,
+    /// Begins a transaction, and repeats the check by which the connector has chosen this server.
+    begin: String,
     _driver: AbortOnDropHandle<Result<(), Error>>,
 }
 
@@ -312,7 +329,7 @@ impl Connection {
     async fn query(&self, statement: &str, values: Values<'_>) -> Result<Option<SimpleQueryRow>, Error> {
         // The client sends each request at its first poll. A typed one prepares no statement, which a pooler might lose.
         let (begun, bound, row) = join3(
-            self.client.batch_execute(BEGIN),
+            self.client.batch_execute(&self.begin),
             self.client.execute_typed(
                 BIND,
                 &[(&values.key, Type::TEXT), (&values.expected, Type::TEXT), (&values.text, Type::TEXT)],

@@ -25,6 +25,11 @@ pub(crate) trait Location: Send + Sync + std::panic::RefUnwindSafe {
     /// Returns the address of the store's server, if it has one.
     fn server(&self) -> Option<Address>;
 
+    /// Returns whether the store is on this machine.
+    fn is_local(&self) -> bool {
+        self.server().is_none_or(|server| server.is_loopback())
+    }
+
     /// Returns a URL with only those parsed parts that are harmless.
     fn shown(&self) -> String;
 

@@ -9,8 +9,10 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use tumen_actors::node::{MembersRecord, StartError};
-use tumen_actors::private_files;
+use tumen_actors::cluster::health_monitor::Source;
+use tumen_actors::node::{MembersRecord, Runtime, StartError};
+use tumen_actors::{platform, private_files};
+use tumen_core::cluster::health::Reason;
 
 use crate::config::Config;
 
@@ -62,6 +64,21 @@ pub(super) fn record(config: &Config, start: &Start) {
     if let Err(error) = start.write(dir) {
         tracing::warn!(data_dir = %dir.display(), %error, "{FILE_NAME} not written");
     }
+}
+
+/// Reports a default directory that won't outlive its container or machine. The node runs anyway, because first trials happen
+/// there.
+pub(super) fn report_if_temporary(config: &Config, runtime: &Runtime) {
+    let Some(dir) = config.chosen_data_dir().filter(|dir| platform::is_temporary(dir)) else { return };
+    let reason = Reason::DataDirTemporary { node: config.name.clone() };
+
+    // A first program has no subscriber, and a subscriber may filter tumen's lines.
+    if tracing::enabled!(tracing::Level::WARN) {
+        tracing::warn!(data_dir = %dir.display(), "{reason}");
+    } else {
+        drop(writeln!(io::stderr(), "tumen: {reason}"));
+    }
+    runtime.health().report(Source::new("data_dir"), [reason]);
 }
 
 impl Start {

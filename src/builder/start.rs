@@ -77,7 +77,8 @@ async fn start_node(
     http_options.check().await?;
 
     let node_cell = application.node();
-    let entity_kinds = application.entities.finish(application.runs_handlers_twice);
+    let entity_kinds =
+        application.entities.finish(application.runs_handlers_twice, config.release.as_deref());
     let extension = entity_kinds.extension();
     if let Some(worker) = extension.as_ref().and_then(|it| it.worker_kind()) {
         if config.consistency.is_available() {
@@ -174,6 +175,10 @@ async fn start_node(
     let replicated_kinds = replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await.map_err(|err| with_advice(&config, err))?;
     default_dir::record(&config, &start);
+    if !is_simulated {
+        config.record_data_dir(&start.address);
+    }
+    default_dir::report_if_temporary(&config, &runtime);
     let actor_tracker = runtime.lease_guard().actor_tracker();
     actor_tracker.name_messages(application.message_names.iter().flatten().copied());
     actor_tracker.callers().set_ending_methods(&application.ending_methods);

@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use tumen_actors::table::Table;
+use tumen_core::encoding::Rewrite;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::{CollectionId, Row};
 use tumen_entities::EncodedState;
@@ -15,6 +16,9 @@ use super::unknown::{ChangedItems, SeenItems};
 
 /// The items of one entity's collections, apart from any table.
 pub(crate) type CopiedItems = BTreeMap<CollectionId, BTreeSet<Row>>;
+
+/// The type of the items in each stored collection of a state.
+pub(crate) type CollectionTypes = BTreeMap<CollectionId, Rewrite>;
 
 /// Meaning of a handle on this thread.
 #[derive(Default)]
@@ -30,6 +34,8 @@ pub(super) enum Binding {
     Copied(CopiedItems),
     /// The state is encoded after a handler. Boxed, because each change of the binding would copy it.
     Saving(Box<Saving>),
+    /// The state is encoded only to find its collections.
+    Listing(CollectionTypes),
 }
 
 /// Receives the collections of a state, and their changes.
@@ -129,6 +135,14 @@ pub(crate) fn reading<T>(
 /// Decodes a state whose collections then have these items in memory.
 pub(crate) fn copying<T>(items: CopiedItems, work: impl FnOnce() -> T) -> T {
     with(Binding::Copied(items), work).0
+}
+
+/// Returns the stored collections of the state that `encode` encodes.
+pub(crate) fn listing<T>(encode: impl FnOnce() -> T) -> CollectionTypes {
+    match with(Binding::Listing(CollectionTypes::new()), encode) {
+        (_, Binding::Listing(types)) => types,
+        _ => unreachable!("a nested binding restores the former one"),
+    }
 }
 
 /// Encodes a state. Its collections give up their changes, and read them from this table afterwards. So the state must be

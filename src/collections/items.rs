@@ -87,7 +87,9 @@ impl Items {
                 // serde reads a handle again for each variant of an untagged enum.
                 Ok(Inner { changes: copied.get(&id).cloned().unwrap_or_default(), ..Inner::default() })
             }
-            Binding::None | Binding::Table { .. } | Binding::Saving(_) => Err(E::custom(NOT_MOVABLE)),
+            Binding::None | Binding::Table { .. } | Binding::Saving(_) | Binding::Listing(_) => {
+                Err(E::custom(NOT_MOVABLE))
+            }
         })?;
         Ok(Self { head, len, inner: Mutex::new(inner), _held: Some(Held::new()) })
     }
@@ -97,6 +99,10 @@ impl Items {
         binding::current(|binding| match binding {
             Binding::Saving(saving) => {
                 inner.save(shape, rewrite, saving);
+                Ok(())
+            }
+            Binding::Listing(types) => {
+                types.extend(inner.id.map(|id| (id, rewrite)));
                 Ok(())
             }
             Binding::None if inner.id.is_some() => Err(NOT_MOVABLE),

@@ -124,13 +124,36 @@ impl Config {
         )
     }
 
+    /// Records the data directory in the user's state directory too, which doesn't move when `state_dir` is changed or
+    /// forgotten. `address` is the address that the node advertises.
+    pub(crate) fn record_data_dir(&self, address: &str) {
+        let (Some(data_dir), Some(user_dir)) = (&self.data_dir, user_state_dir()) else { return };
+        if !self.is_findable() || self.state_dir.as_ref().is_none_or(|dir| *dir == user_dir) {
+            return;
+        }
+
+        // A service often has no home that it can write to.
+        if let Err(error) =
+            MembersRecord::write_data_dir(&user_dir, &self.cluster, &self.name, address, data_dir)
+        {
+            tracing::debug!(dir = %user_dir.display(), %error, "data directory recorded only in state_dir");
+        }
+    }
+
     /// Checks that the node isn't about to start without the data that it had at its last start. `address` is the address that
     /// it advertises.
     ///
     /// # Errors
     /// The node has used another directory before, which still has data.
     pub(crate) fn check_previous_data_dir(&self, address: &str) -> Result<(), ConfigErrors> {
-        let Some(state_dir) = self.effective_state_dir() else { return Ok(()) };
+        self.check_records(address, self.state_dir.iter().chain(&user_state_dir()))
+    }
+
+    fn check_records<'a>(
+        &self,
+        address: &str,
+        dirs: impl Iterator<Item = &'a PathBuf>,
+    ) -> Result<(), ConfigErrors> {
         let is_set = self.data_dir.is_some() && !self.has_default_data_dir;
         let is_filled = self.data_dir.as_deref().is_some_and(has_data);
         // A directory that is set and has data may be a copy of the previous one.
@@ -140,11 +163,13 @@ impl Config {
 
         // Nodes with the same names and their own addresses and directories are unrelated. But a node that has lost its
         // `data_dir` may have lost its other variables too.
-        let records = if is_set || is_filled {
-            MembersRecord::read(&state_dir, &self.cluster, &self.name, address).into_iter().collect()
-        } else {
-            MembersRecord::read_all(&state_dir, &self.cluster, &self.name)
-        };
+        let records = dirs.flat_map(|dir| {
+            if is_set || is_filled {
+                Vec::from_iter(MembersRecord::read(dir, &self.cluster, &self.name, address))
+            } else {
+                MembersRecord::read_all(dir, &self.cluster, &self.name)
+            }
+        });
         let own = self.data_dir.as_ref().and_then(|dir| dir.canonicalize().ok());
         for MembersRecord { path, contents } in records {
             let Some(previous) = contents.data_dir.map(PathBuf::from) else { continue };

@@ -15,10 +15,11 @@ use tumen_actors::table::Table;
 use tumen_core::Kind;
 use tumen_core::cluster::deploys::stored_kinds::DataKind;
 use tumen_core::cluster::deploys::stored_names::{Owner, Usage};
+use tumen_core::encoding;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::effects::EMIT;
 use tumen_core::entities::projections::{BATCH_MAX, ProjectionInfo};
-use tumen_core::entities::requests::Envelope;
+use tumen_core::entities::requests::{Envelope, REWRITE};
 use tumen_core::partitions::reject_reason::{RejectReason, runtime_rejection};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_entities::{
@@ -33,10 +34,12 @@ use super::events::{EntityEvents, event_as_json};
 use super::indexes::{Declared, check_declarations};
 use super::kept_decoded::{RespondFromCopy, respond_from_copy};
 use super::registration_error::RegistrationError;
+use super::rewrite::rewrite_page;
 use super::schedules;
 use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
+use crate::collections::binding;
 use crate::error::{Error, Result};
 use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState};
 use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of};
@@ -458,7 +461,14 @@ struct TypedEntity<E> {
 
 impl<E: Entity> LiveEntity for TypedEntity<E> {
     fn handle(&mut self, trigger: Trigger) -> BoxFuture<'_, Reply> {
-        let Self { state, cx, messages, .. } = self;
+        let Self { state, cx, messages, surplus } = self;
+        if let Trigger::Message(REWRITE, body) = trigger {
+            let types = binding::listing(|| encoding::encode(state));
+            return rewrite_page(types, cx.scope.table.clone(), surplus, body).boxed();
+        }
+        if let Some(err) = &surplus.misreading {
+            return ready(Err((**err).clone())).boxed();
+        }
 
         match trigger {
             Trigger::Message(message, body) => match messages.handler(E::KIND, message) {

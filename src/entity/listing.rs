@@ -67,7 +67,8 @@ impl<E: Entity> Entities<E> {
     }
 
     /// Deletes an entity together with its reminders and collections, even if its state can't be decoded. No
-    /// handler or hook runs. The method has no effect if the entity isn't stored.
+    /// handler or hook runs. The method has no effect if the entity isn't stored. As after `cx.delete()`, the entity's
+    /// waiting messages and effects still run, and `tumen purge` fails until they have finished.
     ///
     /// # Errors
     /// As [`EntityRef::call`](super::EntityRef::call). The method fails with

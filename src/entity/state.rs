@@ -14,6 +14,7 @@ use tumen_core::entities::watches::events::holds_events;
 use tumen_core::partitions::reject_reason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
+use tumen_core::table::collections::ItemChanges;
 use tumen_entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 
 use super::traits::Entity;
@@ -22,6 +23,7 @@ use crate::collections::entity_copy::EntityCopy;
 use crate::collections::unknown::{ChangedItems, SeenItems};
 use crate::error::Error;
 use crate::json::untyped;
+use crate::node::deploys::rewrites::Unknown;
 use crate::stored_state::{Reading, StoredState, decode_state};
 
 /// A longer state is compared with its type's reading of it only if the reader has noticed something unknown. The comparison
@@ -35,6 +37,21 @@ pub(super) struct Surplus {
     has_duplicates: bool,
     /// Set once the entity has a collection.
     seen: OnceCell<SeenItems>,
+    /// Set if the state seems to have a renamed field, so that handlers would read a wrong value.
+    pub(super) misreading: Option<Box<CallError>>,
+    /// The items that a rewrite adds to the running handler's changes.
+    rewritten: Cell<Vec<ItemChanges>>,
+}
+
+impl Surplus {
+    /// Prepares the next encoding of the state for a rewrite.
+    pub(super) fn rewrite(&mut self, items: Vec<ItemChanges>, unknown: Unknown) {
+        self.rewritten.set(items);
+        if unknown == Unknown::Drop {
+            self.has_unknown.set(false);
+            self.misreading = None;
+        }
+    }
 }
 
 /// A place for a state, with the functions that know its type.
@@ -57,6 +74,8 @@ struct StateType {
     /// `None` if the kind has turned the check off.
     reread: Option<Reread>,
     rewrite: Rewrite,
+    /// See [`encoding::check_no_rename`].
+    skips_fields: fn(&[u8]) -> bool,
 }
 
 impl<E: Entity> Slot for Option<E> {
@@ -65,6 +84,9 @@ impl<E: Entity> Slot for Option<E> {
             version: E::STATE_VERSION,
             reread: E::CHECKS_READ_BACK.then_some(reread::<E>),
             rewrite: rewrite::<E>,
+            skips_fields: |bytes| {
+                encoding::decode_reporting_skipped::<E>(bytes).is_ok_and(|read| read.has_skipped_fields)
+            },
         }
     }
 
@@ -193,7 +215,7 @@ fn load_into(slot: &mut dyn Slot, record: &EntityRecord, table: &Table) -> Resul
     let seen = record.has_collections().then(SeenItems::default);
     let reading = read_into(slot, record, table, seen.clone())?;
 
-    let StateType { version, rewrite, .. } = slot.state_type();
+    let StateType { version, rewrite, skips_fields, .. } = slot.state_type();
     let stored = record.state();
     let has_duplicates = reading.has_duplicates;
     if has_duplicates {
@@ -206,8 +228,25 @@ fn load_into(slot: &mut dyn Slot, record: &EntityRecord, table: &Table) -> Resul
             && binding::unread(|| {
                 slot.encode().is_ok_and(|known| encoding::has_unknown(stored, &known, rewrite))
             });
+    let mut misreading = None;
+    if has_unknown && !has_duplicates && reading.has_unchecked_fields {
+        let checked =
+            binding::unread(|| encoding::check_no_rename(stored, &slot.encode()?, rewrite, skips_fields));
+        misreading = checked.err().map(|err| {
+            let id = record.id();
+            Box::new(reject_reason::runtime_rejection(format!(
+                "the state of {id:?} would be misread, and is unchanged: {err}"
+            )))
+        });
+    }
     let seen = seen.map_or_else(OnceCell::new, OnceCell::from);
-    Ok(Surplus { has_unknown: has_unknown.into(), has_duplicates, seen })
+    Ok(Surplus {
+        has_unknown: has_unknown.into(),
+        has_duplicates,
+        seen,
+        misreading,
+        rewritten: Cell::default(),
+    })
 }
 
 fn decode(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Reading, ReadStateError> {
@@ -282,7 +321,8 @@ fn write_with(
     // This comes first, because it changes the items and may add handles that `check_collections` must keep.
     binding::unread(|| complete(state_type, &mut saving, stored, surplus))?;
     let mut saved = saving.saved;
-    saved.items = saving.changed.iter().map(ChangedItems::encode).collect();
+    saved.items = surplus.rewritten.take();
+    saved.items.extend(saving.changed.iter().map(ChangedItems::encode));
     if !saved.collections.is_empty() || stored.is_some_and(EntityRecord::has_collections) {
         check_collections(&mut saved, stored)?;
     }
@@ -320,7 +360,7 @@ fn complete(
     stored: Option<&EntityRecord>,
     surplus: &Surplus,
 ) -> Result<(), WriteStateError> {
-    let StateType { version, reread, rewrite } = state_type;
+    let StateType { version, reread, rewrite, .. } = state_type;
     let Saving { saved, changed, seen, .. } = saving;
     // This precedes every return, so that the next handler doesn't inherit the items that this one has read.
     let seen = seen.take().map(|seen| surplus.seen.get_or_init(|| seen).take()).unwrap_or_default();

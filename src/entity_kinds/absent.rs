@@ -17,7 +17,7 @@ impl RegisteredKinds {
         false
     }
 
-    pub(crate) const fn finish(self, _runs_twice: bool) -> OwnKinds {
+    pub(crate) const fn finish(self, _runs_twice: bool, _release: Option<&str>) -> OwnKinds {
         OwnKinds
     }
 }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use tumen_actors::crashes::build_id;
 use tumen_actors::extension::Extension;
 #[cfg(feature = "http")]
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::requests::Backlog;
+use tumen_core::wire::stable_hash;
 use tumen_entities::{EntityKind, EntityKinds, PerNode};
 
 use crate::timers::times::read_cron;
@@ -26,9 +28,11 @@ impl RegisteredKinds {
         self.0.extract_if(.., |kind| kind.name == name).count() > 0
     }
 
-    /// See [`PerNode::runs_twice`].
-    pub(crate) fn finish(self, runs_twice: bool) -> OwnKinds {
-        let per_node = Arc::new(PerNode { runs_twice, read_cron: Some(read_cron), ..PerNode::default() });
+    /// See [`PerNode::runs_twice`]. `release` tells deploys of one executable apart.
+    pub(crate) fn finish(self, runs_twice: bool, release: Option<&str>) -> OwnKinds {
+        let build = build_id() ^ stable_hash(release.unwrap_or_default().as_bytes());
+        let per_node =
+            Arc::new(PerNode { runs_twice, build, read_cron: Some(read_cron), ..PerNode::default() });
         OwnKinds(EntityKinds { all: self.0.into(), per_node })
     }
 }

@@ -76,6 +76,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/address", get(seeds::own_address))
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/kinds/{kind}", delete(kinds::remove))
+        .route("/cluster/kinds/{kind}/rewrite", post(kinds::rewrite))
         .route("/cluster/purge", get(purge::status).merge(post(purge::begin)))
         .route("/cluster/set-aside", get(set_aside::list))
         .route(

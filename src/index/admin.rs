@@ -30,6 +30,9 @@ pub struct IndexStatus {
     pub partitions: u32,
     /// Number of partitions in which the index is ready for lookups.
     pub ready: u32,
+    /// Number of those in which it is still [compared](super::Page::is_checked) with a new build.
+    #[serde(default)]
+    pub unchecked: u32,
     /// Number of entities that have been indexed so far in the partitions that are still building the index.
     pub indexed: u64,
     /// Estimated total number of entities in the partitions that are still building the index.
@@ -111,6 +114,7 @@ impl Admin<'_> {
             name: index.name.into(),
             partitions,
             ready: partitions.saturating_sub(findings.unready),
+            unchecked: findings.unchecked,
             indexed: findings.indexed,
             entities: findings.entities,
             reason: findings.rejection(),

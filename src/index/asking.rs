@@ -21,7 +21,7 @@ use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::Cursor;
-use super::lookup::Request;
+use super::lookup::{Request, Rows};
 use crate::error::{Error, Result};
 use crate::index_values::rows::split_value;
 use crate::node::{is_unknown_type, with_message_name};
@@ -50,6 +50,7 @@ pub(crate) struct FoundRow {
 pub(crate) struct FoundRows {
     pub(crate) rows: Vec<FoundRow>,
     next: Option<Cursor>,
+    is_checked: bool,
 }
 
 /// A page after them.
@@ -57,6 +58,7 @@ pub(crate) struct Replies {
     /// The rows that still match, each with the reply or the error of its query.
     pub(crate) rows: Vec<(Bytes, Reply)>,
     pub(crate) next: Option<Cursor>,
+    pub(crate) is_checked: bool,
 }
 
 enum Outcome {
@@ -71,13 +73,13 @@ impl Request {
     }
 
     pub(crate) async fn found_rows(&self) -> Result<FoundRows> {
-        let (rows, next) = self.rows().await?;
+        let Rows { rows, next, is_checked } = self.rows().await?;
         let with_key = |row: Bytes| {
             let key = split_value(self.index.parts, &row)?.1.to_owned();
             Some(FoundRow { row, key, identity: None })
         };
         let rows: Option<_> = rows.into_iter().map(with_key).collect();
-        Ok(FoundRows { rows: rows.ok_or_else(|| self.unreadable_row())?, next })
+        Ok(FoundRows { rows: rows.ok_or_else(|| self.unreadable_row())?, next, is_checked })
     }
 
     pub(crate) async fn ask_all(&self, found: FoundRows, query: &EncodedQuery) -> Result<Replies> {
@@ -105,11 +107,11 @@ impl Request {
                 }
                 Outcome::Replied(_) | Outcome::TooLong => {
                     let next = rows.last().map(|(last, _)| self.cursor_at(last));
-                    return Ok(Replies { rows, next });
+                    return Ok(Replies { rows, next, is_checked: found.is_checked });
                 }
             }
         }
-        Ok(Replies { rows, next: found.next })
+        Ok(Replies { rows, next: found.next, is_checked: found.is_checked })
     }
 
     /// Returns an error if the query could not run. That fails the page.

@@ -40,6 +40,7 @@ pub struct Index<E, V> {
     source: &'static str,
     description: &'static str,
     is_http: bool,
+    is_plain: bool,
 }
 
 enum Function<E, V> {
@@ -66,7 +67,16 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
     }
 
     const fn of(name: &'static str, function: Function<E, V>) -> Self {
-        Self { name, first_name: name, function, version: 1, source: "", description: "", is_http: false }
+        Self {
+            name,
+            first_name: name,
+            function,
+            version: 1,
+            source: "",
+            description: "",
+            is_http: false,
+            is_plain: false,
+        }
     }
 
     /// Sets the version of the function. Default: 1. Change it whenever the function changes, so that the index is rebuilt.
@@ -101,6 +111,13 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
         Self { source, ..self }
     }
 
+    /// Declares that the function only returns fields. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn plain(self) -> Self {
+        Self { is_plain: true, ..self }
+    }
+
     /// Returns a lookup for the entities with matching values.
     #[allow(clippy::needless_pass_by_value, reason = "callers pass literals and ranges")]
     pub fn find(&self, node: &Node, values: impl Match<V>) -> Lookup<V> {
@@ -122,10 +139,10 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
     }
 
     fn info(&self) -> IndexInfo {
-        let Self { name, first_name, version, source, description, is_http, .. } = *self;
+        let Self { name, first_name, version, source, description, is_http, is_plain, .. } = *self;
         let state_version = E::STATE_VERSION;
         let fingerprint = fingerprint(E::KIND, first_name, V::PARTS, version, source, state_version);
-        IndexInfo { name, description, parts: V::PARTS, is_http, fingerprint, state_version }
+        IndexInfo { name, description, parts: V::PARTS, is_http, is_plain, fingerprint, state_version }
     }
 }
 

@@ -28,7 +28,7 @@ type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
 ///
 /// Results are sorted by value, and then by key. An entity appears once for each of its matching values. If
 /// an entity's value changes during a lookup or between two pages, the entity may appear with the old value,
-/// the new value, both or neither.
+/// the new value, both or neither. A count and a stream don't show [`Page::is_checked`], so read a page first if you need that.
 ///
 /// ```no_run
 /// # async fn print(lookup: tumen::index::Lookup<u64>) -> tumen::Result<()> {
@@ -41,7 +41,7 @@ type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
 /// ```
 ///
 /// # Errors
-/// A lookup never returns a partial result.
+/// A lookup never returns the results of only some partitions.
 ///
 /// - If a partition doesn't respond, the lookup fails in the same way as [`Node::call`].
 /// - [`Error::IndexNotReady`]: the index is being built, or the nodes have different versions of the index.
@@ -73,6 +73,16 @@ pub struct Page<V> {
     pub found: Vec<Found<V>>,
     /// The cursor to pass to [`Lookup::after`] for the next page, or `None` if this is the last page.
     pub next: Option<Cursor>,
+    /// False while the indexes are compared with a new build of your program, which takes more than 2 s for a large kind. If
+    /// that build has changed a helper of the index function, the page may omit entities.
+    pub is_checked: bool,
+}
+
+/// A [`Page`] before its values are read.
+pub(super) struct Rows {
+    pub(super) rows: Vec<Bytes>,
+    pub(super) next: Option<Cursor>,
+    pub(super) is_checked: bool,
 }
 
 /// An entity that a [`Lookup`] has found.
@@ -192,19 +202,19 @@ impl<V: Send + 'static> Lookup<V> {
         let limit = self.request.limit.unwrap_or(usize::MAX);
         let pages = stream::try_unfold(Some(self.limit(limit.min(PAGE_LEN_MAX))), |lookup| async move {
             let Some(lookup) = lookup else { return Ok::<_, Error>(None) };
-            let Page { found, next } = lookup.page().await?;
+            let Page { found, next, .. } = lookup.page().await?;
             Ok(Some((stream::iter(found).map(Ok), next.map(|cursor| lookup.after(cursor)))))
         });
         pages.try_flatten().take(limit).boxed()
     }
 
     async fn page(&self) -> Result<Page<V>> {
-        let (rows, next) = self.request.rows().await?;
+        let Rows { rows, next, is_checked } = self.request.rows().await?;
         let mut found = Vec::with_capacity(rows.len());
         for row in &rows {
             found.push(self.read(row)?);
         }
-        Ok(Page { found, next })
+        Ok(Page { found, next, is_checked })
     }
 
     pub(crate) fn read(&self, mut row: &[u8]) -> Result<Found<V>> {
@@ -226,7 +236,7 @@ impl<V: Send + 'static> IntoFuture for Lookup<V> {
 }
 
 impl Request {
-    pub(super) async fn rows(&self) -> Result<(Vec<Bytes>, Option<Cursor>)> {
+    pub(super) async fn rows(&self) -> Result<Rows> {
         let limit = self.limit.unwrap_or(PAGE_LEN_DEFAULT);
         if !(1..=PAGE_LEN_MAX).contains(&limit) {
             return Err(Error::BadLookup(format!(
@@ -236,13 +246,13 @@ impl Request {
 
         // One more row shows whether another page follows.
         let wanted = Wanted::Rows { limit: limit as u32 + 1, is_descending: self.is_descending };
-        let mut rows = self.send(wanted).await?.rows;
+        let Findings { mut rows, unchecked, .. } = self.send(wanted).await?;
         let next = (rows.len() > limit).then(|| self.cursor_at(&rows[limit - 1]));
         rows.truncate(limit);
-        Ok((rows, next))
+        Ok(Rows { rows, next, is_checked: unchecked == 0 })
     }
 
-    async fn send(&self, wanted: Wanted) -> Result<Findings> {
+    pub(crate) async fn send(&self, wanted: Wanted) -> Result<Findings> {
         let index = self.index.fingerprint;
         let mut range = self.range.clone();
         if let Some(cursor) = &self.after {

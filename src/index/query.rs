@@ -45,6 +45,8 @@ pub struct QueryPage<V, R, E = Error> {
     pub found: Vec<Queried<V, R, E>>,
     /// The cursor to pass to [`Lookup::after`] for the next page, or `None` if this is the last page.
     pub next: Option<Cursor>,
+    /// See [`Page::is_checked`](super::Page::is_checked).
+    pub is_checked: bool,
 }
 
 /// An entity that a [`QueryLookup`] has found.
@@ -115,7 +117,7 @@ where
         let first = Self { lookup: self.lookup.limit(page_len_max), ..self };
         let pages = stream::try_unfold(Some(first), move |this| async move {
             let Some(this) = this else { return Ok::<_, Error>(None) };
-            let QueryPage { found, next } = this.page().await?;
+            let QueryPage { found, next, .. } = this.page().await?;
             // The queries behind the end of a full page run in vain, so long replies make the next page shorter.
             let page_len = page_len_max.min(2 * found.len() + 1);
             let rest = next.map(|cursor| Self { lookup: this.lookup.limit(page_len).after(cursor), ..this });
@@ -126,7 +128,7 @@ where
 
     async fn page(&self) -> Result<QueryPage<V, R, E>> {
         let query = self.query.as_ref().map_err(|err| Error::BadLookup(err.clone()))?;
-        let Replies { rows, next } = self.lookup.request.query(query).await?;
+        let Replies { rows, next, is_checked } = self.lookup.request.query(query).await?;
 
         let mut found = Vec::with_capacity(rows.len());
         for (row, reply) in rows {
@@ -134,7 +136,7 @@ where
             let reply = read_named_reply(ReplyBody::new(reply, Encoding::Named, query.name)).map_err(E::from);
             found.push(Queried { key, value, reply });
         }
-        Ok(QueryPage { found, next })
+        Ok(QueryPage { found, next, is_checked })
     }
 }
 

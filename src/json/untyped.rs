@@ -20,21 +20,31 @@ pub(crate) fn to_json(bytes: &[u8]) -> Result<Value, encoding::Error> {
     encoding::decode(bytes).map(Untyped::into_json)
 }
 
-/// As `serde_json::to_string`, but maps may have any keys.
+/// As `serde_json::to_string`, but maps may have any keys, and numbers that aren't finite become strings.
 #[cfg(feature = "entities")]
 pub(crate) fn to_string(value: &impl Serialize) -> Result<String, JsonError> {
-    match serde_json::to_string(value) {
-        Ok(json) => Ok(json),
-        Err(_) => encoded_to_string(encoding::encode(value)),
-    }
+    to_vec(value, 128).map(|json| String::from_utf8(json).expect("JSON is UTF-8"))
 }
 
 /// As [`to_string`], into a buffer that begins with this capacity.
 pub(crate) fn to_vec(value: &impl Serialize, capacity: usize) -> Result<Vec<u8>, JsonError> {
     let mut json = Vec::with_capacity(capacity);
-    match serde_json::to_writer(&mut json, value) {
-        Ok(()) => Ok(json),
-        Err(_) => Ok(encoded_to_string(encoding::encode(value))?.into_bytes()),
+    let is_written = serde_json::to_writer(&mut json, value).is_ok();
+    if is_written && !str::from_utf8(&json).is_ok_and(|json| json.contains("null")) {
+        return Ok(json);
+    }
+    choose_form(is_written.then_some(json), encoding::encode(value))
+}
+
+/// Returns the `plain` JSON of `serde_json`, unless that has failed, or has `null` in the place of a number.
+fn choose_form(
+    plain: Option<Vec<u8>>,
+    encoded: Result<Vec<u8>, encoding::Error>,
+) -> Result<Vec<u8>, JsonError> {
+    let untyped = encoded.and_then(|encoded| encoding::decode::<Untyped>(&encoded));
+    match plain {
+        Some(json) if !untyped.as_ref().is_ok_and(Untyped::has_non_finite) => Ok(json),
+        Some(_) | None => Ok(serde_json::to_vec(&untyped?)?),
     }
 }
 
@@ -47,6 +57,7 @@ pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, JsonErro
     }
 }
 
+#[cfg(feature = "entities")]
 fn encoded_to_string(encoded: Result<Vec<u8>, encoding::Error>) -> Result<String, JsonError> {
     let untyped: Untyped = encoding::decode(&encoded?)?;
     Ok(serde_json::to_string(&untyped)?)
@@ -60,12 +71,23 @@ enum Untyped {
     Unsigned(u128),
     Signed(i128),
     Short(f32),
+    /// `NaN`, `inf` or `-inf`.
+    NonFinite(String),
     List(Vec<Self>),
     #[serde(serialize_with = "serialize_entries")]
     Map(Vec<(Untyped, Untyped)>),
 }
 
 impl Untyped {
+    fn has_non_finite(&self) -> bool {
+        match self {
+            Self::NonFinite(_) => true,
+            Self::List(elements) => elements.iter().any(Self::has_non_finite),
+            Self::Map(entries) => entries.iter().any(|(_, value)| value.has_non_finite()),
+            Self::Plain(_) | Self::Unsigned(_) | Self::Signed(_) | Self::Short(_) => false,
+        }
+    }
+
     #[cfg(feature = "entities")]
     fn into_json(self) -> Value {
         match self {
@@ -73,6 +95,7 @@ impl Untyped {
             Self::Unsigned(number) => number.to_string().into(),
             Self::Signed(number) => number.to_string().into(),
             Self::Short(number) => number.into(),
+            Self::NonFinite(text) => text.into(),
             Self::List(elements) => elements.into_iter().map(Self::into_json).collect(),
             Self::Map(entries) => {
                 let keys = key_texts(&entries).unwrap_or_default();
@@ -92,7 +115,7 @@ fn key_texts(entries: &[(Untyped, Untyped)]) -> serde_json::Result<Vec<String>> 
     let mut taken = BTreeSet::new();
     let text_of = |(key, _): &(Untyped, Untyped)| {
         let mut text = match key {
-            Untyped::Plain(Value::String(text)) => text.clone(),
+            Untyped::Plain(Value::String(text)) | Untyped::NonFinite(text) => text.clone(),
             other => serde_json::to_string(other)?,
         };
         while !taken.insert(text.clone()) {
@@ -138,8 +161,8 @@ impl<'de> Visitor<'de> for AnyValue {
         visit_i64(number: i64) => plain(number);
         visit_u128(number: u128) => Untyped::Unsigned(number);
         visit_i128(number: i128) => Untyped::Signed(number);
-        visit_f32(number: f32) => if number.is_finite() { Untyped::Short(number) } else { plain(number.to_string()) };
-        visit_f64(number: f64) => if number.is_finite() { plain(number) } else { plain(number.to_string()) };
+        visit_f32(number: f32) => if number.is_finite() { Untyped::Short(number) } else { Untyped::NonFinite(number.to_string()) };
+        visit_f64(number: f64) => if number.is_finite() { plain(number) } else { Untyped::NonFinite(number.to_string()) };
         visit_str(text: &str) => plain(text);
         visit_bytes(bytes: &[u8]) => plain(bytes);
     }

@@ -4,6 +4,7 @@ use tumen_actors::names::NameEntry;
 use tumen_core::names::Name;
 
 use crate::error::Result;
+use crate::node::membership::unavailability::check_all_names;
 use crate::node::{ChildCounts, ChildInfo, KnownChild, Node};
 
 impl Node {
@@ -32,28 +33,35 @@ impl Node {
         self.stop_child(&Name::new(name)?).await
     }
 
-    /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read: see
-    /// [`Node::informed`].
-    pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<ChildInfo> {
+    /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read.
+    ///
+    /// # Errors
+    /// This node may be missing children, for the reasons that [`Node::lookup`] lists.
+    pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Result<Vec<ChildInfo>> {
+        check_all_names(self.runtime())?;
         let children = self.name_client().children_where(prefix.as_ref(), limit, |_| true);
-        children.into_iter().map(KnownChild::into_public).collect()
+        Ok(children.into_iter().map(KnownChild::into_public).collect())
     }
 
-    /// Returns the number of children in the cluster. This is a local read: see [`Node::informed`].
+    /// Returns the number of children in the cluster. This is a local read.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f(node: Node) -> Result<()> {
-    /// let counts = node.count_children();
+    /// let counts = node.count_children()?;
     /// println!("{} of {} children run", counts.running, counts.children);
     /// # Ok(()) }
     /// ```
-    pub fn count_children(&self) -> ChildCounts {
+    ///
+    /// # Errors
+    /// This node may be missing children, for the reasons that [`Node::lookup`] lists.
+    pub fn count_children(&self) -> Result<ChildCounts> {
+        check_all_names(self.runtime())?;
         let table = self.names().table();
         let runs = |_: &Name, it: &NameEntry| it.child().is_some_and(|child| child.status.holder().is_some());
-        ChildCounts {
+        Ok(ChildCounts {
             children: table.count(b"", |_, standing| standing.child().is_some()),
             running: table.count(b"", runs),
-        }
+        })
     }
 }

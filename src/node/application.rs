@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::json::JsonInterface;
 use crate::limits::Limit;
 use crate::message::table::MessageEntry;
+use crate::worker::unknown::ReplayMemory;
 
 pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
@@ -39,6 +40,8 @@ pub(crate) struct Application {
     /// The release that the node announces.
     pub(crate) release: Release,
     pub(crate) providers: Providers,
+    /// Created on first use, like `node`.
+    pub(crate) replay_memory: Option<ReplayMemory>,
     /// See [`RegisteredKinds::finish`].
     pub(crate) runs_handlers_twice: bool,
     /// Mistakes in the registrations, which the start reports.
@@ -69,6 +72,7 @@ impl Application {
             limits_of_methods: Vec::new(),
             release: Release::CURRENT,
             providers: Providers::new(),
+            replay_memory: None,
             runs_handlers_twice: false,
             problems: Vec::new(),
         }

@@ -17,6 +17,7 @@ mod read_only_workers;
 pub(crate) mod readiness;
 pub(crate) mod removed_kinds;
 pub(crate) mod removed_workers;
+pub(crate) mod rewrites;
 pub(crate) mod rollout;
 pub(crate) mod rollout_blockers;
 pub(crate) mod stop_report;

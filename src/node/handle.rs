@@ -89,7 +89,7 @@ const HTTP_STOP_MIN: Duration = Duration::from_millis(500);
 /// | [call a child or a singleton](Self::child) | `node.child::<Importer>(name).report().await?` |
 /// | [send to a worker or child without a reply](crate::ChildClient::cast) | `node.child::<Importer>(name).cast().line(text)?` |
 /// | [publish to all nodes](#groups-presence-and-topics) | `node.topic::<u64>("prices")?.publish(&250).await?` |
-/// | [find who holds a name](#names) | `node.lookup(name)` |
+/// | [find who holds a name](#names) | `node.lookup(name)?` |
 /// | [share a value with all nodes](#shared-configuration) | `node.cluster_config().set("feature", true).await?` |
 /// | [watch and operate the cluster](#the-cluster) | `node.health()`, `node.admin()` |
 /// | [serve until Ctrl-C or SIGTERM](#this-node) | `node.run_until_signal().await` |

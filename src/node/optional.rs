@@ -21,6 +21,7 @@ mod without_entities {
 
     use crate::entity_kinds::OwnKinds;
     use crate::error::{Error, Result};
+    use crate::node::deploys::rewrites::Unknown;
     use crate::node::membership::cluster_client::ClusterClient;
     use crate::node::workers::message_names::MessageSender;
     use crate::node::workers::partition_client::PartitionClient;
@@ -41,6 +42,13 @@ mod without_entities {
         pub(crate) fn delete_undeclared(&self, kind: &str) -> Ready<Result<()>> {
             ready(Err(Error::invalid(format!(
                 "the entities of {kind} were not deleted, because this program was built without tumen's Cargo feature \
+                 `entities`; use a node that has the feature"
+            ))))
+        }
+
+        pub(crate) fn rewrite(&self, kind: &str, _: Unknown) -> Ready<Result<u64>> {
+            ready(Err(Error::invalid(format!(
+                "the entities of {kind} were not rewritten, because this program was built without tumen's Cargo feature \
                  `entities`; use a node that has the feature"
             ))))
         }

@@ -37,7 +37,7 @@ pub struct ClusterHealth {
 pub struct HealthReason {
     /// A machine-readable code, such as `node_lost`, `partitions_lost` or `copies_missing`.
     pub code: String,
-    /// Severity for the cluster: `degraded` or `critical`.
+    /// Severity for the cluster: `degraded` or `critical`. A notice that changes nothing, such as `effects_held`, is `healthy`.
     pub status: Status,
     /// A human-readable message.
     pub message: String,

@@ -53,6 +53,8 @@ impl RunPolicy {
 enum Source {
     Every(Duration),
     Cron(String),
+    /// A time zone with a space. In front of an expression, its second word would become a field.
+    SplitZone(String),
 }
 
 impl Schedule {
@@ -123,6 +125,10 @@ impl Schedule {
     /// let mornings = tumen::Schedule::cron_in("Europe/Berlin", "0 8 * * *");
     /// ```
     pub fn cron_in(zone: &str, expression: &str) -> Self {
+        let zone = zone.trim();
+        if zone.contains(char::is_whitespace) {
+            return Self { source: Source::SplitZone(zone.to_owned()), policy: RunPolicy::DEFAULT };
+        }
         Self::cron(format!("CRON_TZ={zone} {expression}"))
     }
 
@@ -159,7 +165,7 @@ impl Schedule {
     /// Returns the cron expression or the period, for people.
     pub(crate) fn describe(&self) -> String {
         let millis = match &self.source {
-            Source::Cron(text) => return text.clone(),
+            Source::Cron(text) | Source::SplitZone(text) => return text.clone(),
             Source::Every(period) => period.as_millis(),
         };
         let units = [(3_600_000, "h"), (60_000, "min"), (1000, "s")];
@@ -183,7 +189,7 @@ impl Schedule {
         let (period, cron) = match &self.source {
             // An entity's run costs one write, so its period may be short.
             Source::Every(period) => (*period, None),
-            Source::Cron(_) => {
+            Source::Cron(_) | Source::SplitZone(_) => {
                 let times = self.check(&|| None).map_err(|err| err.to_string())?;
                 (Duration::ZERO, Some(times.as_written().into()))
             }
@@ -219,8 +225,10 @@ impl Schedule {
                 }
                 Ok(CheckedTimes { text, rule: Rule::Cron(Box::new(cron)), policy })
             }
+            #[cfg(feature = "cron")]
+            Source::SplitZone(zone) => Err(InvalidCron::Zone(zone).into()),
             #[cfg(not(feature = "cron"))]
-            Source::Cron(_) => Err(InvalidTimes::NoCron),
+            Source::Cron(_) | Source::SplitZone(_) => Err(InvalidTimes::NoCron),
         }
     }
 }

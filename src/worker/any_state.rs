@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use tumen_actors::calls::MachineError;
-use tumen_core::encoding::{self, Encoding, Rewrites, StateHash, rewrite};
+use tumen_actors::calls::state_machine::{StateFormat, StoredState};
+use tumen_core::encoding::{self, Encoding, Rewrite, StateHash, TypedEncoding, rewrite};
 
 use super::replicated::{Replicated, encoding_of};
 use crate::error::Result;
-use crate::stored_state::{self, Reading, expect_len, with_encoding};
+use crate::stored_state::{self, expect_len, with_encoding};
 
 /// Length of a state in bytes above which the test kit no longer checks it after each change.
 pub(super) const CHECKED_IN_TESTS_LEN_MAX: usize = 16 << 10;
@@ -20,20 +21,24 @@ pub(super) trait AnyState {
     /// Returns the encoding of its state snapshots.
     fn state_encoding(&self) -> Encoding;
 
-    fn rewrites(&self) -> Rewrites;
+    fn rewrite(&self) -> Rewrite;
 
     /// Encodes it with field names, also if the worker has its own format.
-    fn encode_named(&self) -> Result<Vec<u8>, encoding::Error>;
-
-    /// Encodes a copy of it to which this change was applied.
-    fn encode_changed(&self, change: &[u8]) -> Result<Vec<u8>, encoding::Error>;
+    fn encode_with_types(&self) -> Result<TypedEncoding, encoding::Error>;
 
     /// Calls [`Replicated::snapshot`].
     fn write_snapshot(&self) -> Result<Bytes>;
 
-    /// The same in [`Self::state_encoding`], unless the snapshot wouldn't read back. The reading is `None` for a worker with its
-    /// own format.
-    fn write_checked_snapshot(&self) -> (Result<Bytes, MachineError>, Option<Reading>);
+    /// The same in [`Self::state_encoding`], unless the snapshot wouldn't read back.
+    fn write_checked_state(&self) -> Result<StoredState, MachineError>;
+
+    /// Adds the format to a snapshot in [`Self::state_encoding`].
+    fn describe(&self, bytes: Bytes) -> StoredState {
+        let encoding = self.state_encoding();
+        let format =
+            (encoding == Encoding::Named).then_some(StateFormat { version: self.state_version(), encoding });
+        StoredState { format, bytes }
+    }
 
     /// The [`Reread`](encoding::Reread) of a snapshot with field names.
     fn reread_snapshot(&self, snapshot: &[u8]) -> Result<Option<Vec<u8>>>;
@@ -64,34 +69,25 @@ impl<W: Replicated> AnyState for W {
         if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>() }
     }
 
-    fn rewrites(&self) -> Rewrites {
-        Rewrites { state: rewrite::<W>, change: rewrite::<W::Change> }
+    fn rewrite(&self) -> Rewrite {
+        rewrite::<W>
     }
 
-    fn encode_named(&self) -> Result<Vec<u8>, encoding::Error> {
-        encoding::encode(self)
-    }
-
-    fn encode_changed(&self, change: &[u8]) -> Result<Vec<u8>, encoding::Error> {
-        let (copy, _) = with_encoding(Encoding::Named, || self.fork());
-        let mut copy = copy.map_err(<encoding::Error as serde::ser::Error>::custom)?;
-        copy.apply(encoding::decode(change)?);
-        encoding::encode(&copy)
+    fn encode_with_types(&self) -> Result<TypedEncoding, encoding::Error> {
+        encoding::encode_with_types(self)
     }
 
     fn write_snapshot(&self) -> Result<Bytes> {
         self.snapshot()
     }
 
-    fn write_checked_snapshot(&self) -> (Result<Bytes, MachineError>, Option<Reading>) {
-        let (written, reading) = with_encoding(self.state_encoding(), || self.snapshot());
-        let checked = written.map_err(MachineError::unwritable).and_then(|snapshot| {
-            if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
-                check_snapshot(self, &snapshot)?;
-            }
-            Ok(snapshot)
-        });
-        (checked, reading)
+    fn write_checked_state(&self) -> Result<StoredState, MachineError> {
+        let (written, _) = with_encoding(self.state_encoding(), || self.snapshot());
+        let snapshot = written.map_err(MachineError::unwritable)?;
+        if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
+            check_snapshot(self, &snapshot)?;
+        }
+        Ok(self.describe(snapshot))
     }
 
     fn reread_snapshot(&self, snapshot: &[u8]) -> Result<Option<Vec<u8>>> {

@@ -161,7 +161,7 @@ fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: &[u8]) -> Repl
 
     let mut page = Parts::default();
     // Each page is checked, because a primary of another version may have answered the one before.
-    match unknown.check_complete(worker) {
+    match unknown.check_complete() {
         Ok(()) => {}
         Err(data) if accepts_gaps => page.missing.push(data.to_string()),
         Err(data) => return Err(rejected(format!("its parts would lack {data}"))),

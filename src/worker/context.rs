@@ -21,7 +21,7 @@ use tumen_core::{Epoch, NodeName, PartitionId};
 
 use super::handle::Handle;
 use super::outside_changes::OutsideChanges;
-use super::unknown::UnknownData;
+use super::unknown::{ReplayMemory, UnknownData};
 use crate::error::{Error, Result};
 use crate::message::plain::{ReplyWay, take_message};
 use crate::message::{AnyHandler, Message};
@@ -51,6 +51,7 @@ pub struct Context<W> {
     /// Key of the present call, if it was sent.
     pub(super) key: Option<Bytes>,
     pub(super) unknown: UnknownData,
+    pub(super) replay_memory: ReplayMemory,
     pub(super) node: OwnNode,
     /// Raised when the partition stops on this node.
     pub(super) stop_signal: StopSignal,
@@ -77,6 +78,7 @@ impl<W> Context<W> {
             has_handler_begun: false,
             is_handling_message: false,
             unknown: UnknownData::none(),
+            replay_memory: ReplayMemory::default(),
             node,
             stop_signal: StopSignal::default(),
             spawner: Spawner::default(),

@@ -11,6 +11,7 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
@@ -35,9 +36,10 @@ use super::handle::{Handle, Worker};
 use super::merge::{Merge, MergeFunction, merge_changes};
 use super::replicated::{Query, Replicated};
 use super::unknown::UnknownData;
+use super::whole_state;
 use crate::error::{Error, Result, WorkerError, sources};
 use crate::json::{JsonRoute, Receiver};
-use crate::message::backup::{ENCODING, ReadParts, WriteParts, read_id, write_id};
+use crate::message::backup::{ENCODING, ReadParts, WriteParts, decode_backup, read_id, write_id};
 use crate::message::table::{
     MessageEntry, MessageTable, SameName, SortedMessages, find_function, find_message, rejected,
 };
@@ -45,6 +47,7 @@ use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
 use crate::methods::describe_route;
 use crate::node::Application;
 use crate::node::deploys::program_types::TypeForm;
+use crate::node::deploys::rewrites::{Unknown, rewrite_id};
 
 /// Handles a message of one type without changing the worker.
 pub(super) type RespondToQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
@@ -359,8 +362,8 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
     }
 }
 
-/// Returns the handlers of the messages that read and write a backup.
-fn backup_handlers<W: Replicated, F: Format<W>>() -> [MessageEntry; 3] {
+/// Returns the handlers of the messages that read, replace and rewrite the state.
+fn backup_handlers<W: Replicated, F: Format<W>>() -> [MessageEntry; 4] {
     let reads = MessageEntry {
         id: read_id(W::KIND),
         encoding: ENCODING,
@@ -394,7 +397,27 @@ fn backup_handlers<W: Replicated, F: Format<W>>() -> [MessageEntry; 3] {
         ..reads
     };
 
-    [reads, writes, clears]
+    let rewrites = MessageEntry {
+        id: rewrite_id(W::KIND),
+        name: "tumen.rewrite",
+        message: TypeId::of::<Unknown>(),
+        handler: const { AnyHandler::new(&(run_rewrite::<W> as RunHandler<W>)) },
+        query: None,
+        ..reads
+    };
+
+    [reads, writes, clears, rewrites]
+}
+
+fn run_rewrite<'a, W: Replicated>(
+    worker: &'a mut W,
+    cx: &'a mut Context<W>,
+    input: Input<'a>,
+    _: Encoding,
+) -> BoxFuture<'a, Reply> {
+    let unknown = decode_backup(&input.into_bytes()).map_err(Error::runtime_rejection);
+    let rewritten = async move { whole_state::rewrite(worker, cx, unknown?).await };
+    Box::pin(rewritten.map(|result| result.map(|()| Bytes::new()).map_err(Error::into_call_error)))
 }
 
 fn run_read_parts<'a, W: Replicated, F: Format<W>>(

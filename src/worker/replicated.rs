@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::calls::{ChangeBuffer, MachineError};
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::table::Row;
 
@@ -273,22 +273,20 @@ impl<W: Replicated> Context<W> {
             |reason: &dyn std::fmt::Display| Error::runtime_rejection(format!("a change {reason}"));
         let is_checked = W::CHECKS_READ_BACK && !W::IS_BUILT_IN;
         let encoded = if is_checked { store(&change) } else { encode(&change, encoding) };
-        let mut bytes = encoded.map_err(|reason| rejected(&reason))?;
-        let mut completed = None;
-        if !self.unknown.is_empty() && encoding == Encoding::Named {
-            bytes = self
-                .unknown
-                .complete(worker, bytes)
-                .map_err(|reason| rejected(&format!("is refused: {reason}")))?;
-            completed = Some(bytes.clone());
+        let bytes = encoded.map_err(|reason| rejected(&reason))?;
+        if !self.unknown.is_empty() {
+            let typed = encoding::encode_with_types(&change).map_err(|reason| rejected(&reason))?;
+            let checked = self.unknown.check_change(worker, &typed, &self.replay_memory);
+            checked.map_err(|reason| rejected(&format!("is rejected: {reason}")))?;
         }
+        let len = bytes.len();
         let committed = changes.commit_in(encoding, bytes, || {
             worker.apply(change);
             self.outside_changes.handle_applied(worker);
             if is_checked && self.checks_each_change {
                 self.checks_each_change = check_in_test(worker);
             }
-            completed.iter().for_each(|change| self.unknown.handle_committed(change));
+            self.unknown.handle_committed(len);
         });
         self.has_committed |= committed.is_ok();
         committed.map_err(|reason| Error::runtime_rejection(reason.to_string()))
@@ -350,8 +348,8 @@ impl<W: Replicated> Context<W> {
 
 /// Fails a test at the change that makes the state unreadable. Returns whether the state is still small enough to check.
 fn check_in_test(worker: &dyn AnyState) -> bool {
-    match worker.write_checked_snapshot().0 {
-        Ok(snapshot) => snapshot.len() <= CHECKED_IN_TESTS_LEN_MAX,
+    match worker.write_checked_state() {
+        Ok(state) => state.bytes.len() <= CHECKED_IN_TESTS_LEN_MAX,
         Err(err @ MachineError::NoReadBack(_)) => panic!("after this change of {}, {err}", worker.kind()),
         Err(_) => false,
     }

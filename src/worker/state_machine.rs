@@ -33,7 +33,7 @@ use super::kv::values::Values;
 use super::merge::MergeFunction;
 use super::outside_changes::OutsideChanges;
 use super::replicated::Replicated;
-use super::unknown::UnknownData;
+use super::unknown::{ReplayMemory, UnknownData};
 use crate::error::Error;
 use crate::message::decode;
 use crate::message::pieces::is_piece;
@@ -55,10 +55,12 @@ pub(crate) fn replicated_kind<W: Replicated>(
     application.types.add(&owner, "Change", Usage::Changes, TypeForm::Stored(TypeProbe::of::<W::Change>()));
 
     let node = application.node();
+    let replay_memory = application.replay_memory.get_or_insert_default().clone();
     let create = move || -> Box<dyn StateMachine> {
         Box::new(TypedStateMachine {
             worker: W::default(),
             unknown: UnknownData::none(),
+            replay_memory: replay_memory.clone(),
             table: Arc::clone(&table),
             merge,
             node: node.clone(),
@@ -85,6 +87,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
 struct TypedStateMachine<W> {
     worker: W,
     unknown: UnknownData,
+    replay_memory: ReplayMemory,
     table: SortedMessages,
     merge: Option<MergeFunction<W>>,
     node: NodeCell,
@@ -117,7 +120,7 @@ impl<W: Replicated> TypedStateMachine<W> {
 
     #[inline]
     fn apply_decoded(&mut self, change: &Change, decoded: W::Change, reading: Option<Reading>) {
-        self.unknown.apply(&mut self.worker, change, decoded, reading);
+        self.unknown.apply(&mut self.worker, change, decoded, reading, &self.replay_memory);
     }
 }
 
@@ -138,7 +141,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         {
             return self.apply_pieces(changes);
         }
-        self.unknown.check_capacity().map_err(MachineError::unreadable)?;
+        self.unknown.check_capacity(&self.replay_memory).map_err(MachineError::unreadable)?;
 
         let mut completeness = Completeness::Complete;
         let mut read = |change: &Change| -> Result<(W::Change, Option<Reading>), MachineError> {
@@ -172,7 +175,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             }
         }
 
-        self.unknown.compact(&self.worker);
+        self.unknown.compact(&self.worker, &self.replay_memory);
         Ok(completeness)
     }
 
@@ -182,6 +185,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         Ok(Box::new(Self {
             worker,
             unknown: self.unknown.clone(),
+            replay_memory: self.replay_memory.clone(),
             table: Arc::clone(&self.table),
             merge: self.merge,
             node: self.node.clone(),
@@ -199,7 +203,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     }
 
     fn write_state(&self) -> Result<StoredBytes, MachineError> {
-        self.unknown.write_checked_state(&self.worker)
+        self.worker.write_checked_state()
     }
 
     fn hash(&self) -> Result<StateHash, MachineError> {
@@ -207,7 +211,8 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     }
 
     fn write_obstacle(&self) -> Option<String> {
-        self.unknown.check_writable().err().map(|reason| format!("a change is rejected, because {reason}"))
+        let reason = self.unknown.check_writable(&self.replay_memory).err()?;
+        Some(format!("a change is rejected, because {reason}"))
     }
 
     fn read_state(&mut self, stored: &StoredBytes) -> Result<Completeness, MachineError> {
@@ -248,6 +253,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     fn into_worker(self: Box<Self>, info: WorkerInfo, changes: ChangeBuffer) -> Box<dyn RunningWorker> {
         let mut cx = Context::with_changes(info, changes);
         cx.unknown = self.unknown;
+        cx.replay_memory = self.replay_memory;
         let running = TypedWorker { worker: self.worker, cx, table: self.table };
         Box::new(PrimaryWorker { running, merge: self.merge, node: self.node })
     }
@@ -344,7 +350,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         let TypedWorker { worker, cx, .. } = &self.running;
         // Only the replica can write the changes that follow a state.
         let is_whole = cx.unknown.replay().is_none() && cx.unknown.pieces.incoming().is_empty();
-        is_whole.then(|| cx.unknown.write_checked_state(worker).ok())?
+        is_whole.then(|| worker.write_checked_state().ok())?
     }
 
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {

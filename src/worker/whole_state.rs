@@ -26,9 +26,12 @@ use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup};
 use crate::message::pieces::MARK;
+use crate::node::deploys::rewrites::Unknown;
 
 /// Length of the part of a state that one piece contains, in bytes.
 const PIECE_LEN: usize = 128 << 10;
+/// Number of pieces that a rewrite puts into one log entry.
+const PIECES_IN_ENTRY: usize = 32;
 
 /// Identifies a serialised state. Each of its pieces repeats this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,12 +65,14 @@ struct Incoming {
 
 /// Responds to [`ReadParts`]. A state that equals the default has no parts.
 pub(super) fn read_pieces<W: Replicated>(worker: &W, unknown: &UnknownData, body: &[u8]) -> Reply {
-    let is_default =
-        || AnyState::hash(worker).is_ok_and(|own| AnyState::hash(&W::default()).ok() == Some(own));
     let page = decode_backup(body).map_err(|err| err.to_string());
-    let page = page.and_then(|request| page_of(worker, unknown, &request, &is_default));
+    let page = page.and_then(|request| page_of(worker, unknown, &request, &|| is_default(worker)));
     page.and_then(|page| encode_backup(&page).map_err(|err| err.to_string()))
         .map_err(|err| CallError::Rejected(format!("{} cannot be backed up: {err}", W::KIND).into()))
+}
+
+fn is_default<W: Replicated>(worker: &W) -> bool {
+    AnyState::hash(worker).is_ok_and(|own| AnyState::hash(&W::default()).ok() == Some(own))
 }
 
 fn page_of(
@@ -77,9 +82,7 @@ fn page_of(
     is_default: &dyn Fn() -> bool,
 ) -> Result<Parts, String> {
     let mut page = Parts::default();
-    if unknown.replay().is_some() {
-        page.missing.extend(unknown.check_complete(worker).err().map(|data| data.to_string()));
-    }
+    page.missing.extend(unknown.check_complete().err().map(|data| data.to_string()));
     if after.is_empty() && unknown.is_empty() && is_default() {
         return Ok(page);
     }
@@ -89,7 +92,7 @@ fn page_of(
     let mut outgoing = unknown.pieces.outgoing.lock();
     let (header, state) = match outgoing.take().filter(|_| !after.is_empty()) {
         Some(kept) => *kept,
-        None => serialise(worker, unknown)?,
+        None => serialise(worker)?,
     };
     let prefix = format!("{place}/{:016x}/", header.hash);
     let mut offset = 0;
@@ -117,13 +120,22 @@ fn page_of(
     Ok(page)
 }
 
-fn serialise(worker: &dyn AnyState, unknown: &UnknownData) -> Result<(Header, Bytes), String> {
-    let StoredState { format, bytes } = unknown.write_checked_state(worker).map_err(|err| err.to_string())?;
+fn serialise(worker: &dyn AnyState) -> Result<(Header, Bytes), String> {
+    let StoredState { format, bytes } = worker.write_checked_state().map_err(|err| err.to_string())?;
     Ok((Header { hash: stable_hash(&bytes), len: bytes.len() as u64, format }, bytes))
 }
 
 /// On the primary: applies and logs a piece. A state that this program can't read never becomes complete in the log.
 pub(super) fn commit_piece<W: Replicated>(worker: &mut W, cx: &mut Context<W>, piece: Bytes) -> Result<()> {
+    if let Some(state) = log_piece(cx, piece)? {
+        *worker = state;
+        cx.outside_changes.handle_applied(worker);
+    }
+    Ok(())
+}
+
+/// Returns the state that the other replicas take, if the piece completes it.
+fn log_piece<W: Replicated>(cx: &mut Context<W>, piece: Bytes) -> Result<Option<W>> {
     cx.check_capacity()?;
     let unreadable =
         |err| Error::rejected(format!("this program cannot read the backup of {}: {err}", W::KIND));
@@ -131,15 +143,41 @@ pub(super) fn commit_piece<W: Replicated>(worker: &mut W, cx: &mut Context<W>, p
     let read = pieces.add::<W>(piece.clone()).map_err(unreadable)?;
 
     let changes = cx.changes.as_mut().ok_or_else(|| Error::rejected("the worker is not replicated"))?;
-    let committed = changes.commit_in(Encoding::Named, piece, || {
-        if let Some((state, unknown, _)) = read {
-            *worker = state;
-            cx.unknown = unknown;
-            cx.outside_changes.handle_applied(worker);
-        }
-        cx.unknown.pieces = pieces;
+    changes.commit_in(Encoding::Named, piece, || ()).map_err(Error::rejected)?;
+    let state = read.map(|(state, unknown, _)| {
+        cx.unknown = unknown;
+        state
     });
-    committed.map_err(Error::rejected)
+    cx.unknown.pieces = pieces;
+    Ok(state)
+}
+
+/// On the primary: logs the whole state as this program writes it, so that every replica drops all other data.
+pub(super) async fn rewrite<W: Replicated>(
+    worker: &mut W,
+    cx: &mut Context<W>,
+    unknown: Unknown,
+) -> Result<()> {
+    if unknown == Unknown::Keep {
+        let complete = cx.unknown.check_complete();
+        complete.map_err(|data| Error::rejected(format!("the state has {data}")))?;
+    }
+    // Otherwise a kind without data would get some.
+    if cx.unknown.is_empty() && is_default(worker) {
+        return Ok(());
+    }
+
+    // One handler logs all pieces, because the complete state undoes any change between them. The primary keeps its instance,
+    // which may have fields that aren't stored.
+    let (header, state) = serialise(worker).map_err(Error::rejected)?;
+    for (nth, offset) in (1..).zip((0..state.len()).step_by(PIECE_LEN)) {
+        let bytes = state.slice(offset..state.len().min(offset + PIECE_LEN));
+        log_piece(cx, Piece { header, offset: offset as u64, bytes }.encode())?;
+        if nth % PIECES_IN_ENTRY == 0 {
+            cx.durable().await?;
+        }
+    }
+    Ok(())
 }
 
 impl Pieces {

@@ -49,6 +49,7 @@ async fn start() -> Node {
         .memory_only(true)
         .listen("127.0.0.1:0")
         .http("127.0.0.1:0")
+        .set("http_open", "true")
         .partitions(1);
     let node = builder.register::<Report>().register::<Hasher>().start().await.unwrap();
     node.ready().await.unwrap();

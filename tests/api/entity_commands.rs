@@ -94,7 +94,7 @@ fn entities_are_called_listed_read_and_deleted() {
         ("list counter", "a/b\nc\n\"d\\u{1b}[2J\""),
         ("list counter --prefix a/", "a/b"),
         ("list counter --after a/b --limit 1 --json", r#"{"keys":["c"],"more":true}"#),
-        ("delete counter c --force", "Deleted \"counter/c\"."),
+        ("delete counter c --force --yes", "Deleted \"counter/c\"."),
     ] {
         assert_eq!(entity(&url, line).as_deref(), Ok(printed), "{line}");
     }
@@ -105,7 +105,7 @@ fn entities_are_called_listed_read_and_deleted() {
         ("call counter a/b add --file missing.json", "missing.json"),
         ("get counter c", "no counter is stored"),
         ("list cart", "no kind of entity \"cart\""),
-        ("delete counter a/b", "--force"),
+        ("delete counter a/b --yes", "--force"),
     ] {
         let reason = entity(&url, line).unwrap_err();
         assert!(reason.contains(error), "{line}: {reason}");

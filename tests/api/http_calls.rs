@@ -64,7 +64,15 @@ fn content_and_foreign_pages_are_checked() {
         Case { path: "a/light", header: "host: pages.example", status: 403 },
         Case { path: "a/light", header: "origin: http://pages.example", status: 403 },
     ];
-    check_both_ways(|node| node, &cases);
+    check_both_ways(|node| node.set("http_open", "true"), &cases);
+}
+
+#[test]
+fn a_node_without_settings_requires_its_token() {
+    if own_process::has_passed() {
+        return;
+    }
+    check_both_ways(|node| node, &[Case { path: "a/light", header: "accept: */*", status: 401 }]);
 }
 
 #[test]

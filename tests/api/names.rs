@@ -160,7 +160,7 @@ async fn check_placements(node: &Node) {
         let reason = node.start_child_with::<Billing>(name, "EUR".into(), spec).await.unwrap_err();
         let changed = (reason.code() != "start_failed").then_some(false);
         assert!(reason.to_string().contains(says) && reason.changed() == changed, "{reason}");
-        assert!(node.which_children(name, 1).is_empty(), "nothing is tracked");
+        assert!(node.which_children(name, 1).unwrap().is_empty(), "nothing is tracked");
     }
 }
 
@@ -174,7 +174,7 @@ async fn check_metadata(node: &Node) {
     assert!(node.get_meta::<u32>("billing").is_err(), "it is something else");
     node.await_visible("billing").await.unwrap();
     assert_eq!(
-        node.lookup("billing").unwrap().kind.unwrap().as_str(),
+        node.lookup("billing").unwrap().unwrap().kind.unwrap().as_str(),
         "billing",
         "the name is another thing"
     );
@@ -230,10 +230,10 @@ async fn children_and_actors_are_found_by_their_names() {
     assert_eq!(node.call_name("billing", Charge { cents: 3 }).await.unwrap(), (fence.0, 5));
     let refused = billing.call(&node, Charge { cents: u64::MAX }).await.unwrap_err();
     assert_eq!(refused.to_string(), "rejected: too many cents of EUR");
-    let found = node.lookup("billing").unwrap();
+    let found = node.lookup("billing").unwrap().unwrap();
     assert_eq!((found.fence, found.kind.unwrap().as_str()), (fence, "billing"));
     let again = node.start_singleton::<Billing>("billing", "EUR".into()).await.unwrap();
-    assert_eq!((again, node.count_children().running), (billing.clone(), 1));
+    assert_eq!((again, node.count_children().unwrap().running), (billing.clone(), 1));
 
     // A cast arrives before a later call.
     for _ in 0..100 {
@@ -246,7 +246,7 @@ async fn children_and_actors_are_found_by_their_names() {
 
     // After a failure the child is restarted without its previous state.
     for how in [End::Panic, End::Fail, End::Stop] {
-        let before = node.lookup("billing").unwrap().fence;
+        let before = node.lookup("billing").unwrap().unwrap().fence;
         drop(billing.call(&node, how).await);
         assert!(next_release(&mut events, "billing").await.1, "it goes on");
         let (now, total) = billing.call(&node, Charge { cents: 1 }).await.unwrap();
@@ -263,7 +263,7 @@ async fn children_and_actors_are_found_by_their_names() {
         let cause = node.start_child::<Billing>("other", currency.into()).await.unwrap_err();
         assert!(cause.to_string().contains(says) && cause.changed() == changed, "{cause}");
         assert_eq!((cause.code(), cause.is_safe_to_retry()), (code, false));
-        assert!(node.which_children("other", 1).is_empty(), "nothing is tracked");
+        assert!(node.which_children("other", 1).unwrap().is_empty(), "nothing is tracked");
         match next_release(&mut events, "other").await {
             (Reason::Ignored, false) if currency.is_empty() => {}
             (Reason::StartFailed(_), false) if !currency.is_empty() => {}
@@ -276,8 +276,9 @@ async fn children_and_actors_are_found_by_their_names() {
     assert!(matches!(node.start_child::<Billing>("", "EUR".into()).await, Err(Error::BadName(_))));
     let spec = ChildSpec::new().restart(Restart::Transient).value("what people see");
     let other = node.start_child_with::<Billing>("other", "USD".into(), spec).await.unwrap();
-    assert_eq!(&*node.lookup("other").unwrap().value, b"what people see");
-    let names: Vec<_> = node.registered("", 10).into_iter().map(|found| found.name.to_string()).collect();
+    assert_eq!(&*node.lookup("other").unwrap().unwrap().value, b"what people see");
+    let names: Vec<_> =
+        node.registered("", 10).unwrap().into_iter().map(|found| found.name.to_string()).collect();
     assert_eq!(names, ["billing", "other"]);
     other.call(&node, End::Stop).await.unwrap();
     assert_eq!(next_release(&mut events, "other").await, (Reason::Normal, false));
@@ -288,7 +289,7 @@ async fn children_and_actors_are_found_by_their_names() {
     let hosted = node.host(&adder, |Charge { cents }, reply| AdderMsg::Add(cents, reply));
     let first = hosted.register("adder", "v1").await.unwrap();
     assert_eq!(hosted.register("adder", "v2").await.unwrap(), first, "twice is the same as once");
-    assert_eq!(&*node.lookup("adder").unwrap().value, b"v2");
+    assert_eq!(&*node.lookup("adder").unwrap().unwrap().value, b"v2");
     assert_eq!(node.call_name("adder", Charge { cents: 4 }).await.unwrap(), (0, 4));
     let remote = hosted.remote();
     assert_eq!(remote.call(&node, Charge { cents: 5 }).await.unwrap(), (0, 9));
@@ -297,7 +298,7 @@ async fn children_and_actors_are_found_by_their_names() {
     assert_eq!((taken.code(), hosted.names().len()), ("already_registered", 1));
     node.await_visible("adder").await.unwrap();
     hosted.unregister("adder").await.unwrap();
-    assert!(node.lookup("adder").is_none());
+    assert!(node.lookup("adder").unwrap().is_none());
     hosted.register("adder", "").await.unwrap();
     for _ in 0..10 {
         remote.cast(&node, Charge { cents: 1 }).unwrap();
@@ -308,7 +309,9 @@ async fn children_and_actors_are_found_by_their_names() {
     let ended = tokio::time::timeout(PATIENCE, remote.monitor(&node)).await.unwrap();
     assert_eq!(ended, Reason::Normal);
     loop {
-        if next_release(&mut events, "adder").await.0 == Reason::Normal && node.lookup("adder").is_none() {
+        if next_release(&mut events, "adder").await.0 == Reason::Normal
+            && node.lookup("adder").ok().flatten().is_none()
+        {
             break;
         }
     }
@@ -377,7 +380,7 @@ async fn children_and_actors_are_found_by_their_names() {
     node.terminate_child("billing").await.unwrap();
     assert_eq!(next_release(&mut events, "billing").await, (Reason::Normal, false));
     node.terminate_child("billing").await.unwrap();
-    assert_eq!(node.count_children().running, 0);
+    assert_eq!(node.count_children().unwrap().running, 0);
     node.stop().await;
     assert_eq!(
         tokio::time::timeout(PATIENCE, async { while events.next().await.is_some() {} }).await,

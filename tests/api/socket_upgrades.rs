@@ -227,7 +227,7 @@ fn unread_messages_hide_no_ping_no_close_and_no_silence() {
         return;
     }
     let runtime = Runtime::new().unwrap();
-    let (node, http) = start(&runtime, |builder| builder);
+    let (node, http) = start(&runtime, |builder| builder.set("http_open", "true"));
 
     let mut client = lurk_after(http, 3);
     client.send(Frame::Ping("there?".into())).unwrap();
@@ -368,7 +368,7 @@ fn a_client_that_answers_no_ping_leaves() {
         return;
     }
     let runtime = Runtime::new().unwrap();
-    let (node, http) = start(&runtime, |builder| builder);
+    let (node, http) = start(&runtime, |builder| builder.set("http_open", "true"));
     let lurkers = node.presence::<()>("lurkers").unwrap();
     let has_open = |count| {
         ask(http, "GET", "/metrics", "", b"").text().contains(&format!("\ntumen_web_sockets_open {count}\n"))

@@ -69,7 +69,7 @@ async fn run_test() {
 }
 
 async fn visit_rooms(node: Node, guest: u32) {
-    while node.lookup("host").is_none() {
+    while node.lookup("host").ok().flatten().is_none() {
         sleep(Duration::from_millis(10)).await;
     }
 

@@ -17,13 +17,13 @@ async fn a_value_of_the_configuration_reaches_every_node() {
     // The future of a write borrows nothing.
     let version = tokio::spawn(writer.set("limits/a", 7)).await.unwrap().unwrap();
     reader.wait_for(version).await.unwrap();
-    assert_eq!((reader.get("limits/a").unwrap(), reader.values("limits/").len()), (Some(7), 1));
+    assert_eq!((reader.get("limits/a").unwrap(), reader.values("limits/").unwrap().len()), (Some(7), 1));
     assert_eq!(other.cluster_config().get("limits/a").unwrap(), Some(7), "the former name");
     assert!(matches!(changes.next().await, Some(ConfigEvent::Updated { key, .. }) if key == "limits/a"));
     reader.compare_and_set("limits/a", ExpectedVersion::Version(version), 8).await.unwrap();
     assert_fails(writer.compare_and_set("limits/a", ExpectedVersion::Version(version), 9).await, "version");
     writer.delete("limits/a").await.unwrap();
-    assert_eq!(writer.value("limits/a"), None);
+    assert_eq!(writer.value("limits/a").unwrap(), None);
 }
 
 #[tokio::test]

@@ -211,7 +211,12 @@ async fn missing_names(node: &Node) -> Vec<Error> {
         node.child::<Job>("nobody").ping().await.unwrap_err(),
         node.child::<Job>("nobody").cast().ping().unwrap_err(),
         node.get_meta::<u32>("nobody").unwrap_err(),
-        node.informed().unwrap_err(),
+        node.lookup("child").unwrap_err(),
+        node.registered("", 1).unwrap_err(),
+        node.which_children("", 1).unwrap_err(),
+        node.count_children().unwrap_err(),
+        node.cluster_config().value("limit").unwrap_err(),
+        node.cluster_config().values("").unwrap_err(),
     ]
 }
 
@@ -335,6 +340,6 @@ async fn a_joining_node_never_misses_a_name_and_knows_all_once_it_is_ready() {
             ready = node.ready() => ready.unwrap(),
             () = reads => {}
         }
-        assert!(node.informed().unwrap().lookup("child").is_some());
+        assert!(node.lookup("child").unwrap().is_some());
     }
 }

@@ -108,6 +108,20 @@ fn the_manifests_ask_for_a_host_for_each_pod() {
     }
 }
 
+#[test]
+fn no_manifest_accepts_a_risk_for_its_user() {
+    for (name, risk) in [
+        ("fleet-arbiter.yaml", "name: TUMEN_MEMORY_ONLY"),
+        ("fleet-arbiter.yaml", "name: TUMEN_HTTP_TLS"),
+        ("fleet.yaml", "name: TUMEN_HTTP_TLS"),
+        ("kubernetes.yaml", "name: TUMEN_HTTP_TLS"),
+        ("backup.yaml", "key: token"),
+    ] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name);
+        assert!(!std::fs::read_to_string(path).unwrap().contains(risk), "{name} has {risk}");
+    }
+}
+
 /// The API server of `.ci/arbiters` checks the whole level. This finds the usual omissions without it.
 #[test]
 fn every_pod_of_the_manifests_has_what_the_security_level_restricted_demands() {

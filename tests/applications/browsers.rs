@@ -76,7 +76,7 @@ async fn is_own(access: Access) -> Result<bool> {
         Some("panic") => panic!("a secret"),
         Some("hang") => std::future::pending().await,
         Some("all") => Ok(true),
-        user => Ok(user == Some(access.key()) && access.node().cluster_config().value("closed").is_none()),
+        user => Ok(user == Some(access.key()) && access.node().cluster_config().value("closed")?.is_none()),
     }
 }
 

@@ -98,12 +98,12 @@ async fn an_idle_game_stays_away_until_its_next_use() {
     for _ in 0..2 {
         let game = node.get_or_spawn_child_with::<Game>("game", (), spec.clone()).await.unwrap();
         assert_eq!(game.play().await.unwrap(), 1);
-        assert_eq!(node.lookup("game").unwrap().value, "chess");
+        assert_eq!(node.lookup("game").unwrap().unwrap().value, "chess");
         let same = cluster.node(1).get_or_spawn_child::<Game>("game", ()).await.unwrap();
         assert_eq!(same.play().await.unwrap(), 2);
 
         sleep(3 * SECOND).await;
-        assert_eq!(node.count_children().children, 0);
+        assert_eq!(node.count_children().unwrap().children, 0);
     }
 }
 
@@ -122,7 +122,7 @@ async fn a_child_terminates_itself_without_waiting_for_its_end() {
         assert_eq!(timeout(SECOND / 5, returns.recv()).await, Ok(Some(())), "{place:?}");
 
         sleep(2 * SECOND).await;
-        assert_eq!(node.which_children("quitter", 10).len(), 0, "{place:?}");
+        assert_eq!(node.which_children("quitter", 10).unwrap().len(), 0, "{place:?}");
     }
 }
 

@@ -166,7 +166,7 @@ async fn a_return_an_error_and_a_panic_restart_it_with_its_saved_state() {
     sleep(20 * SECOND).await;
 
     let node = cluster.node(0);
-    assert_eq!(node.which_children("importer", 1)[0].restarts, 3);
+    assert_eq!(node.which_children("importer", 1).unwrap()[0].restarts, 3);
     let tree = format!("{:?}", node.admin().tree(Default::default()).await);
     assert!(tree.contains("cannot import: connection refused"), "{tree}");
 }

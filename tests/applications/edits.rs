@@ -3,6 +3,7 @@
 
 mod data;
 mod declarations;
+mod leftovers;
 mod parameters;
 mod places;
 mod releases;

@@ -29,5 +29,5 @@ async fn a_crash_with_the_text_of_a_lost_lease_counts() {
 
     node.child::<Parrot>("parrot").crash(Blameless::LeaseLost.to_string()).await.unwrap_err();
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(node.which_children("parrot", 1), []);
+    assert_eq!(node.which_children("parrot", 1).unwrap(), []);
 }

@@ -44,7 +44,7 @@ async fn visit_as(cluster: &TestCluster, name: &str, restart: Restart) -> u64 {
     let room = node.get_or_spawn_child_with::<Room>(name, (), ChildSpec::new().restart(restart)).await;
     let visits = room.unwrap().visit().await.unwrap();
     sleep(3 * SECOND).await;
-    assert_eq!(node.count_children().children, 0);
+    assert_eq!(node.count_children().unwrap().children, 0);
     visits
 }
 

@@ -142,13 +142,13 @@ async fn start_import(nodes: usize, form: Form) -> TestCluster {
 async fn break_release(node: &Node) {
     IS_BROKEN.set(true);
     node.child::<Step>("a/read").quit().await.unwrap();
-    until("the import fails", || node.lookup("a").is_none()).await;
+    until("the import fails", || node.lookup("a").ok().flatten().is_none()).await;
     sleep(SECOND).await;
 }
 
 async fn roll_back(node: &Node) {
     IS_BROKEN.set(false);
-    until("the import runs", || node.lookup("a").is_some()).await;
+    until("the import runs", || node.lookup("a").ok().flatten().is_some()).await;
 }
 
 #[tokio::test]
@@ -227,7 +227,7 @@ async fn a_given_up_owner_keeps_all_below_it_until_it_is_dismissed() {
         node.start_child_with::<Import>("a", Form::Nested, ChildSpec::new().restarts_max(0)).await.unwrap();
         assert_eq!(add(&cluster, "a/inner").await, [count; 2]);
         node.child::<Import>("a").quit().await.unwrap();
-        until("the tree ends", || node.count_children().children == 0).await;
+        until("the tree ends", || node.count_children().is_ok_and(|it| it.children == 0)).await;
     }
 
     node.terminate_child("a/inner/read").await.unwrap();
@@ -246,7 +246,7 @@ async fn a_given_up_child_keeps_its_schedules() {
     let schedule = schedule_of(&node, "a");
 
     node.child::<Step>("a").quit().await.unwrap();
-    until("it is given up", || node.count_children().children == 0).await;
+    until("it is given up", || node.count_children().is_ok_and(|it| it.children == 0)).await;
     assert_eq!(node.admin().kept_states()[0].reason, "given_up");
     assert_eq!(schedule_of(&node, "a"), schedule);
 }
@@ -277,7 +277,7 @@ async fn the_children_of_shards_keep_their_state_until_a_purge() {
 
     assert_eq!(http(&cluster, 0, "POST /cluster/shards/orders/pause", &[], "").await.0, 200);
     assert_eq!(admin.pause_shards("orders").await.unwrap().resumes_with, Some(3));
-    until("all children end", || node.count_children().children == 0).await;
+    until("all children end", || node.count_children().is_ok_and(|it| it.children == 0)).await;
     assert_eq!(http(&cluster, 0, "POST /cluster/shards/orders/resume", &[], "").await.0, 200);
     assert_eq!(admin.resume_shards("orders").await.unwrap().count, 3);
     assert_eq!(add(&cluster, "2/inner").await, [2, 2]);
@@ -382,7 +382,7 @@ async fn the_arbiters_copy_has_kept_state_but_none_below_a_temporary_owner() {
     cluster.restart(0).await;
     cluster.settle().await;
     let node = cluster.node(0);
-    until("all children end", || node.count_children().children == 0).await;
+    until("all children end", || node.count_children().is_ok_and(|it| it.children == 0)).await;
     node.admin().resume_shards("orders").await.unwrap();
     assert_eq!(add(&cluster, "2/inner").await, [2, 2]);
     assert_eq!(node.admin().kept_states(), []);
@@ -393,7 +393,7 @@ async fn a_rename_onto_a_running_singleton_deletes_no_state() {
     let new = |node| setup(node).singleton::<Step>("new", ());
     let cluster =
         TestCluster::new(1).seed(8).disks().start(move |node| new(node).singleton::<Step>("old", ())).await;
-    until("both run", || cluster.node(0).count_children().running == 2).await;
+    until("both run", || cluster.node(0).count_children().is_ok_and(|it| it.running == 2)).await;
     cluster.node(0).child::<Step>("old").add().await.unwrap();
 
     cluster.deploy(move |node| new(node).renamed_singleton("old", "new"));
@@ -415,6 +415,6 @@ async fn an_owner_starts_the_children_again_that_a_restore_has_removed() {
     let next = request_json(&cluster, &format!("POST /restore/children?restore={id}"), "").await;
     request(&cluster, &format!("DELETE /restore?restore={}", next["id"]), "").await;
 
-    until("the steps run", || cluster.node(0).lookup("0/inner/write").is_some()).await;
+    until("the steps run", || cluster.node(0).lookup("0/inner/write").ok().flatten().is_some()).await;
     assert_eq!(add(&cluster, "0/inner").await, [1, 1]);
 }

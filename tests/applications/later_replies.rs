@@ -121,7 +121,7 @@ impl Setting {
         if !self.is_child {
             return self.cluster.primary_of("desk");
         }
-        let child = self.cluster.node(0).which_children("desk", 1).remove(0);
+        let child = self.cluster.node(0).which_children("desk", 1).unwrap().remove(0);
         self.cluster.number_of(&child.stage.holder().unwrap().node.node)
     }
 

@@ -107,7 +107,7 @@ async fn the_tree_puts_a_stuck_child_first_and_shows_what_is_linked_below_it() {
         let owner = &owners.below[0];
         assert_eq!((&*owner.name, owner.trouble), ("job-29", Some(Trouble::Stuck)));
         assert_eq!(owner.below[0].name, "helper");
-        assert_eq!(owner.below[0].node, Some(node.lookup("helper").unwrap().node.node.to_string()));
+        assert_eq!(owner.below[0].node, Some(node.lookup("helper").unwrap().unwrap().node.node.to_string()));
     }
 }
 

@@ -44,7 +44,7 @@ async fn call(cluster: &TestCluster, path: &str) -> (u16, bool) {
     (status, body.contains("profile"))
 }
 
-async fn purge(cluster: &TestCluster, query: &str) -> ClusterPurge {
+pub(crate) async fn purge(cluster: &TestCluster, query: &str) -> ClusterPurge {
     assert_eq!(http(cluster, 0, &format!("POST /cluster/purge{query}"), &[], "").await.0, 200);
     for _ in 0..200 {
         sleep(SECOND).await;

@@ -132,7 +132,7 @@ async fn start() -> TestCluster {
 }
 
 fn place_of_sink(cluster: &TestCluster) -> usize {
-    let child = cluster.node(0).which_children("sink", 1).pop().unwrap();
+    let child = cluster.node(0).which_children("sink", 1).unwrap().pop().unwrap();
     cluster.number_of(&child.stage.holder().unwrap().node.node)
 }
 

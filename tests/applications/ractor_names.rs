@@ -82,7 +82,11 @@ async fn a_replacement_starts_once_the_names_below_its_predecessor_are_free() {
             _ => node.admin().move_child("post").await.unwrap(),
         }
         sleep(2 * SECOND).await;
-        assert_eq!(node.which_children("post", 1)[0].restarts, restarts, "a start failed after it {end}");
+        assert_eq!(
+            node.which_children("post", 1).unwrap()[0].restarts,
+            restarts,
+            "a start failed after it {end}"
+        );
         assert_ne!(where_is("post").unwrap().get_id(), office.get_id());
     }
 

@@ -115,7 +115,7 @@ async fn a_repeated_claim_keeps_its_token_and_replaces_its_value() {
 
     let token = hosted.register("own", "first").await.unwrap();
     assert_eq!(hosted.register("own", "second").await.unwrap(), token);
-    assert_eq!(cluster.node(0).lookup("own").unwrap().value, "second");
+    assert_eq!(cluster.node(0).lookup("own").unwrap().unwrap().value, "second");
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn a_returning_node_claims_its_free_names_and_reports_taken_ones() {
             // The simulated network also holds back the timeouts of a frozen node's requests.
             drop(timeout(SECOND, hosted.unregister("released")).await);
             sleep(8 * SECOND).await;
-            assert!(other.lookup("free-0").is_none());
+            assert!(other.lookup("free-0").unwrap().is_none());
             let rival = host(&other, 8).await;
             rival.register("taken", "").await.unwrap();
 
@@ -208,12 +208,12 @@ async fn a_returning_node_claims_its_free_names_and_reports_taken_ones() {
             sleep(SECOND).await;
             for name in &free {
                 assert_eq!(other.call_name(name, Number).await.unwrap(), 7);
-                assert_eq!(other.lookup(name).unwrap().value, "second");
+                assert_eq!(other.lookup(name).unwrap().unwrap().value, "second");
             }
             assert_eq!(lost.try_recv().unwrap().name.to_string(), "taken");
             assert!(lost.is_empty());
             assert_eq!(hosted.names().len(), free.len());
-            assert!(other.lookup("released").is_none());
+            assert!(other.lookup("released").unwrap().is_none());
             assert_eq!(cluster.node(away).call_name("taken", Number).await.unwrap(), 8);
             rival.unregister("taken").await.unwrap();
         }

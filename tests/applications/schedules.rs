@@ -143,7 +143,7 @@ async fn a_run_on_a_node_that_is_cut_off_is_repeated_with_its_id() {
     CONDUCT.set(Conduct::Takes(2 * SECOND));
     let (cluster, begun) = start(3, MINUTE).await;
     cluster.advance(MINUTE).await;
-    let child = cluster.node(0).which_children("job", 1).remove(0);
+    let child = cluster.node(0).which_children("job", 1).unwrap().remove(0);
     cluster.split(&[cluster.number_of(&child.stage.holder().unwrap().node.node)]);
     sleep(15 * SECOND).await;
     cluster.heal();

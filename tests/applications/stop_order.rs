@@ -179,7 +179,7 @@ async fn a_call_that_waits_on_a_stopping_node_does_not_deny_its_child() {
     let first = cluster.node(0);
     assert!(timeout(SECOND, first.spawn_child::<Starting>("slow", ())).await.is_err());
 
-    let children = first.which_children("slow", 1);
+    let children = first.which_children("slow", 1).unwrap();
     let tumen::names::ChildStatus::Starting { node: host } = &children[0].stage else {
         panic!("{children:?}")
     };

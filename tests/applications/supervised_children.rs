@@ -24,7 +24,7 @@ async fn a_limit_holds_and_a_given_up_child_is_reported_until_someone_acts() {
     for name in names {
         node.call_name(name, Crash).await.unwrap();
     }
-    until(&node, "all are given up", || node.count_children().children == 0).await;
+    until(&node, "all are given up", || node.count_children().is_ok_and(|it| it.children == 0)).await;
     assert_eq!(outside(|it| it.starts.len()), 3 * 6);
     outside(|it| it.is_down = false);
     cluster.rolling_restart().await;
@@ -35,7 +35,7 @@ async fn a_limit_holds_and_a_given_up_child_is_reported_until_someone_acts() {
     node.terminate_child("dismissed").await.unwrap();
     node.admin().restart_actor(ActorId::child("restarted")).await.unwrap();
     node.start_child_with::<Plain>("started", (), limited()).await.unwrap();
-    until(&node, "two run", || node.count_children().running == 2).await;
+    until(&node, "two run", || node.count_children().is_ok_and(|it| it.running == 2)).await;
     // A record that was left would be reported again once its name is free.
     node.terminate_child("started").await.unwrap();
     sleep(3 * SECOND).await;
@@ -58,9 +58,10 @@ async fn a_singleton_whose_first_start_fails_is_reported_and_runs_later() {
     sleep(10 * SECOND).await;
     assert!(health(&node).contains("the database is away"), "{}", health(&node));
     assert_fails(node.start_child::<Plain>("awaited", ()).await, "the database is away");
-    assert_eq!(node.count_children().children, 1);
+    assert_eq!(node.count_children().unwrap().children, 1);
     outside(|it| it.is_down = false);
-    until(&node, "it runs", || node.lookup("billing").is_some() && health(&node).is_empty()).await;
+    until(&node, "it runs", || node.lookup("billing").ok().flatten().is_some() && health(&node).is_empty())
+        .await;
 }
 
 #[tokio::test]
@@ -107,7 +108,7 @@ async fn a_handler_never_runs_beside_its_successor() {
         cluster.node(0).start_singleton::<Plain>("job", ()).await.unwrap();
         let host = host_of(&cluster, &cluster.node(0), "job");
         let node = cluster.node((host + 1) % 3);
-        until(&node, "it is known", || node.lookup("job").is_some()).await;
+        until(&node, "it is known", || node.lookup("job").ok().flatten().is_some()).await;
         begin(&node, "job", Work(600)).await;
         let fault = async { if is_frozen { cluster.freeze(host) } else { cluster.split(&[host]) } };
         until_replaced(&node, "job", fault).await;

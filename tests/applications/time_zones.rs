@@ -53,6 +53,7 @@ async fn a_time_of_day_runs_once_when_the_clocks_change_and_a_wildcard_follows_t
         cluster.set_clock(0, UNIX_EPOCH + Duration::from_secs(midnight));
         node.start_child::<Bell>("bell", ()).await.unwrap();
         assert_fails(bell.set("Europe/Atlantis".into(), times.into()).await, "is not a time zone");
+        assert_fails(bell.set("UTC *".into(), times.into()).await, r#""UTC *" is not a time zone"#);
         bell.set("Europe/Berlin".into(), times.into()).await.unwrap();
 
         cluster.advance(Duration::from_secs(7200)).await;

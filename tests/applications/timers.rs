@@ -137,7 +137,7 @@ async fn a_singleton_follows_its_cron_expression_on_one_node_at_a_time() {
     assert_fails(node.start_singleton::<Ticker>("bad", "daily".into()).await, "is not a cron expression");
     node.start_singleton::<Ticker>("clock", "*/2 * * * * *".into()).await.unwrap();
     assert_eq!(ticks("once", 3).await.len(), 1);
-    let previous = node.lookup("clock").unwrap().node.node;
+    let previous = node.lookup("clock").unwrap().unwrap().node.node;
     cluster.split(&[cluster.number_of(&previous)]);
     cluster.settle().await;
     let later = ticks("child", 7).await;

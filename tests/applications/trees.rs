@@ -36,7 +36,7 @@ async fn children_outlast_restarts_and_moves_of_their_owner_and_end_with_it() {
             "given up" => node.call_name("a", Crash).await.unwrap(),
             _ => {
                 node.terminate_child("a").await.unwrap();
-                assert_eq!(node.count_children().children, 0);
+                assert_eq!(node.count_children().unwrap().children, 0);
             }
         }
         expect(&node, "").await;

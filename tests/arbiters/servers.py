@@ -183,6 +183,8 @@ class Pod(Process):
         self.root = FOLDER / name
 
         declared = dict(re.findall(r'name: (\w+), value: "?(.*?)"? }', MANIFEST))
+        # These pods serve HTTP only on loopback. `.ci/deploy` runs the container that issues a real pod's certificate.
+        declared = {key: value for key, value in declared.items() if not key.startswith("TUMEN_TLS_")}
         paths = {key: f"{self.root}{value}" for key, value in declared.items() if value.startswith("/")}
         own = {
             "TUMEN_LISTEN": f"127.0.0.1:{7100 + number}",
@@ -206,7 +208,7 @@ class Pod(Process):
         (FOLDER / "run").mkdir(exist_ok=True)
         mounts = ["--bind run /var/run", f"--bind {self.root.name} {self.root.name}"]
         for path, is_read_only in re.findall(r"mountPath: ([\w/]+)(, readOnly: true)?", MANIFEST):
-            Path(f"{self.root}{path}").mkdir(parents=True)
+            Path(f"{self.root}{path}").mkdir(parents=True, exist_ok=True)
             if not is_read_only:
                 mounts.append(f"--bind {self.root.name}{path} {self.root.name}{path}")
         mounts += [f"-o remount,bind,ro {path}" for path in (self.root.name, "/")]

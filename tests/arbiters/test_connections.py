@@ -201,6 +201,36 @@ class Strings(Case):
 
 
 class Failover(Case):
+    def test_pods_leave_a_primary_that_has_become_read_only(self):
+        database = self.start_server("counts", 5440)
+        for number, scope in enumerate(("SYSTEM", "DATABASE postgres", "ROLE shop")):
+            with self.subTest(scope):
+                self.switch_over(database, 5443 + 2 * number, scope)
+
+    def switch_over(self, database, port, scope):
+        primary = self.start_server(f"db-{port}", port)
+        standby = self.start_server(f"db-{port + 1}", port + 1, primary=primary)
+        url = f"postgres://shop:a%20b%40c@127.0.0.1:{port},127.0.0.1:{port + 1}/postgres"
+        variables = {"TUMEN_ARBITER": url, "DATABASE_URL": database.url}
+        pod = Pod(variables)
+        self.addCleanup(pod.kill)
+        wait_for("a ticket", lambda: pod.put("/meta/ticket", 11))
+
+        primary.sql(f"ALTER {scope} SET default_transaction_read_only = on")
+        primary.sql("SELECT pg_reload_conf()")
+        pod.wait_for_log("the server is read-only")
+        standby.sql("SELECT pg_promote()")
+        standby.sql(f"BEGIN READ WRITE; ALTER {scope.replace('SYSTEM', 'ROLE shop')} RESET ALL; COMMIT")
+        wait_for("a later ticket", lambda: pod.put("/meta/ticket", 39))
+
+        primary.kill()
+        pod.kill()
+        successor = Pod(variables)
+        self.addCleanup(successor.kill)
+        wait_for("the next pod", lambda: successor.get("/ready"))
+        self.assertIn("39", str(successor.get("/meta/ticket")))
+        successor.kill()
+
     def test_pods_reach_the_promoted_standby_of_a_frozen_primary(self):
         database = self.start_server("meter", 5440)
         primary = self.start_server("db-1", 5441)

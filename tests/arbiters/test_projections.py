@@ -160,5 +160,5 @@ class Checkout(unittest.TestCase):
         self.order_during(range(120, 150), lambda: [self.crash(number) for number in NODES])
         self.assert_tables_equal_entities(132)
 
-        self.tumen("restore", "checkout-backup", "--replace")
+        self.tumen("restore", "checkout-backup", "--replace", "--yes")
         self.assert_tables_equal_entities(60)

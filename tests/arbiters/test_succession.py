@@ -164,7 +164,7 @@ class Succession(unittest.TestCase):
         pods = [self.start_pod(number, "--await-restore") for number in (0, 1)]
         for pod in pods:
             pod.wait_until_ready()
-        pods[0].command(f"restore {backup} --hold-effects")
+        pods[0].command(f"restore {backup}")
         paused = pods[0].request("/cluster/effects/hold")
         self.assertTrue(paused["all"])
 

@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import { after } from "node:test";
 
-import { eventually, start } from "./support.js";
+import { TOKEN, eventually, start } from "./support.js";
 
 const data = mkdtempSync(`${tmpdir()}/tumen-cluster-`);
 after(() => rmSync(data, { recursive: true }));
@@ -42,6 +42,7 @@ export async function startCluster(t, example, variables = {}) {
     assert.ok(response.ok, `${path}: ${response.status}`);
     return response.json();
   };
+  const asOperator = { headers: { authorization: `Bearer ${TOKEN}` } };
   let turn = 0;
   const cluster = {
     urls,
@@ -49,7 +50,7 @@ export async function startCluster(t, example, variables = {}) {
     end: (at, signal) => nodes[at].kill(signal) && once(nodes[at], "exit"),
     launch: (at) => (nodes[at] = launch(at)),
     settle: () => eventually(() => Promise.all([0, 1, 2].map((at) => ask(at, "ready?replicas=all")))),
-    primary: (key) => eventually(async () => (await ask(0, `partitions/key?key=${key}`)).primary_node.slice(-1) - 1),
+    primary: (key) => eventually(async () => (await ask(0, `partitions/key?key=${key}`, asOperator)).primary_node.slice(-1) - 1),
     /** Calls an entity once, at any node that answers. */
     call: (path, key, parameters) => {
       const options = { method: "POST", headers: { "idempotency-key": key }, body: JSON.stringify(parameters) };

@@ -29,6 +29,7 @@ class Node:
             "NODE_ID": name,
             "TUMEN_LISTEN": address,
             "HTTP_ADDR": free_address(),
+            "TUMEN_HTTP_OPEN": "true",
             "TUMEN_JOIN": seeds,
             "TUMEN_BOOTSTRAP_EXPECT": "3",
             "TUMEN_DATA_DIR": str(folder / name),

@@ -112,7 +112,9 @@ fn only_the_same_user_joins_and_operates_a_node_without_settings() {
     (0..3).for_each(|number| cluster.launch(number));
     wait_for_log(&cluster, 2, "another cookie");
     cluster.get(1, "/ready");
-    assert_eq!([mode(&own.join("tumen/cookie")), mode(&own.join("tumen/token"))], [0o600; 2]);
+    for dir in [own.join("tumen"), cluster.node(0).state_dir()] {
+        assert_eq!([mode(&dir.join("cookie")), mode(&dir.join("token"))], [0o600; 2]);
+    }
 
     let address = &cluster.node(0).http;
     let run = |home: &Path, line: &str| {
@@ -125,9 +127,14 @@ fn only_the_same_user_joins_and_operates_a_node_without_settings() {
     assert!(nodes.contains("node-2") && !nodes.contains("node-3"), "{nodes}");
     assert!(String::from_utf8(run(&other, "nodes").stderr).unwrap().contains(".local/state/tumen/token"));
 
-    cluster.put(0, "a", "1");
     let http = Http::new();
-    for path in ["/state", "/entities", "/cluster", "/console/stream"] {
+    let token = String::from_utf8(bare().env("XDG_STATE_HOME", &own).arg("token").output().unwrap().stdout);
+    let bearer = format!("Bearer {}", token.unwrap().trim());
+    wait_until("a value is stored", PATIENCE, || {
+        let reply = http.ask_with("PUT", address, "/kv/a", ("authorization", &bearer), "1")?;
+        check(reply.status < 300, || reply.text())
+    });
+    for path in ["/state", "/entities", "/cluster", "/console/stream", "/kv/a", "/metrics", "/openapi.json"] {
         assert_eq!(http.get(address, path).unwrap().status, 401, "{path}");
     }
 

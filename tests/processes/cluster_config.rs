@@ -220,7 +220,11 @@ fn it_is_read_and_changed_over_http_and_by_the_command_line() {
         words,
         [vec!["KEY", "VERSION", "VALUE"], vec!["cli/a", "5", "true"], vec!["cli/b", "7", "-7"]]
     );
-    assert_eq!(run(0, &["delete", "cli/a"]), (0, "cli/a was deleted in version 8\n".into(), String::new()));
+    let loss = "tumen: This deletes \"cli/a\" from the cluster's configuration.\n";
+    assert_eq!(
+        run(0, &["delete", "cli/a", "--yes"]),
+        (0, "cli/a was deleted in version 8\n".into(), loss.into())
+    );
     let (code, _, stderr) = run(0, &["set", "cli/a", "blue"]);
     assert_eq!(code, 1);
     assert!(stderr.contains("the value is not valid JSON"), "{stderr}");

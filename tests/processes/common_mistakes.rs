@@ -231,7 +231,7 @@ fn state_files(cluster: &Cluster, node: &str) {
     let wide = [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
     for file in [marked, save("wide.json", wide)] {
         cluster.put(0, "note", "changed since");
-        let (done, printed) = tumen(&["state", "import", &file, "--overwrite", "--http", node]);
+        let (done, printed) = tumen(&["state", "import", &file, "--overwrite", "--yes", "--http", node]);
         assert!(done && printed.contains("1 keys were written"), "{printed}");
         assert_eq!(cluster.http.get(node, "/kv/note").unwrap().text(), "zoë", "{file}");
     }

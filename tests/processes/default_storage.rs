@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tumen::tasks::TaskContext;
 use tumen::{Node, Result};
 use tumen_harness::node::{MEMORY_ONLY, bare};
-use tumen_harness::{Cluster, Options, PATIENCE, check, own_process, ports, wait_until};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, own_process, ports, wait_until};
 
 /// The name of the singleton that a process of this test runs.
 const PROGRAM: &str = "TEST_PROGRAM";
@@ -60,12 +60,12 @@ impl Machine {
     /// Starts a program with these variables, and with none of the harness's.
     fn run(&self, program: &str, variables: &[(&str, &str)]) -> Run {
         let mut command = own_process::command();
-        command.env(PROGRAM, program).envs(variables.iter().copied());
+        command.env_remove(MEMORY_ONLY).env(PROGRAM, program).envs(variables.iter().copied());
         self.spawn(command)
     }
 
     fn spawn(&self, mut command: Command) -> Run {
-        command.env_remove(MEMORY_ONLY).env_remove("XDG_STATE_HOME").env("HOME", self.home.path());
+        command.env_remove("XDG_STATE_HOME").env("HOME", self.home.path());
         let output = tempfile::NamedTempFile::new().unwrap();
         let file = || File::options().append(true).open(output.path()).unwrap();
         let process = command.stdin(Stdio::null()).stdout(file()).stderr(file()).spawn().unwrap();
@@ -193,7 +193,7 @@ fn a_node_does_not_start_empty_from_another_folder_or_without_its_variable() {
         fs::create_dir_all(folder).unwrap();
         let mut command = own_process::command();
         command.env(PROGRAM, "tickets").env("TUMEN_LISTEN", listen).env("TUMEN_DATA_DIR", data_dir);
-        command.current_dir(folder);
+        command.env_remove(MEMORY_ONLY).current_dir(folder);
         [machine.spawn(command)]
     };
     tickets(&run(&first, "data"));
@@ -208,6 +208,82 @@ fn a_node_does_not_start_empty_from_another_folder_or_without_its_variable() {
     assert!(tickets(&run(&second, "data"))[0] > 1);
     fs::remove_dir_all(second.join("data")).unwrap();
     assert_eq!(tickets(&run(&second, ""))[0], 1);
+}
+
+#[test]
+fn a_node_does_not_start_empty_when_both_of_its_directories_change() {
+    let machine = Machine::new();
+    let listen = ("TUMEN_LISTEN", &*machine.addresses[0]);
+    let [data, state] = ["data", "state"].map(|name| machine.home.path().join(name).display().to_string());
+    let both = [listen, ("TUMEN_DATA_DIR", &data), ("TUMEN_STATE_DIR", &state)];
+    tickets(&[machine.run("tickets", &[listen])]);
+
+    for variables in [&both[..], &[listen, ("TUMEN_STATE_DIR", &state)]] {
+        let error = machine.run("tickets", variables).failure();
+        assert!(error.contains("data/shop/node-1, but would now use"), "{error}");
+    }
+
+    fs::rename(machine.home.path().join(".local/state/tumen/data/shop/node-1"), &data).unwrap();
+    assert!(tickets(&[machine.run("tickets", &both)])[0] > 1);
+    let forgotten = machine.run("tickets", &[listen]).failure();
+    assert!(forgotten.contains(&format!("has its data in {data},")), "{forgotten}");
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its home is in /dev/shm")]
+fn a_default_directory_that_does_not_last_is_reported_until_a_place_is_chosen() {
+    let mut machine = Machine::new();
+    machine.home = TempDir::new_in("/dev/shm").unwrap();
+    let [listen, http, ..] = &machine.addresses;
+    let dir = machine.home.path().join(".local/state/tumen/data/shop/node-1");
+    let reports = |choice: (&str, &str)| {
+        let runs = [machine.run("tickets", &[("TUMEN_LISTEN", listen), ("TUMEN_HTTP_ADDR", http), choice])];
+        tickets(&runs);
+        let health = wait_until("the node has checked its health", PATIENCE, || {
+            let reply = Http::new().get(http, "/health/cluster")?;
+            let is_settled =
+                reply.json()["status"] == "healthy" || reply.text().contains("data_dir_temporary");
+            check(is_settled, || reply.text()).map(|()| reply.text())
+        });
+        [
+            runs[0].output().contains("in a container's own layer or in memory"),
+            health.contains("data_dir_temporary"),
+        ]
+    };
+
+    assert_eq!(reports(("TUMEN_DATA_DIR", "")), [true; 2]);
+    assert_eq!(reports(("TUMEN_DATA_DIR", dir.to_str().unwrap())), [false; 2]);
+    assert_eq!(reports((MEMORY_ONLY, "true")), [false; 2]);
+}
+
+#[test]
+fn the_commands_reach_a_node_that_has_only_the_variables_of_the_image() {
+    let machine = Machine::new();
+    let [listen, http, ..] = &machine.addresses;
+    let dockerfile = include_str!("../../deploy/Dockerfile");
+    let variables = dockerfile.lines().find_map(|line| line.strip_prefix("ENV ")).unwrap();
+    let variables = variables.replace("/var/lib/tumen", machine.home.path().to_str().unwrap());
+    let tumen = |line: &str| {
+        let mut command = bare();
+        // The image's user has no home in which it could create a directory.
+        command.env_clear().env("HOME", "/dev/null").args(line.split(' '));
+        command.envs(variables.split(' ').map(|variable| variable.split_once('=').unwrap()));
+        command
+    };
+    assert!(!tumen("token").output().unwrap().status.success(), "no node has run");
+
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let mut command = tumen(&format!("node --name node-1 --listen {listen} --http {http}"));
+    let process = command.stdout(Stdio::null()).stderr(output.reopen().unwrap()).spawn().unwrap();
+    let node = Run { process, output };
+    wait_until("the status is shown", PATIENCE, || {
+        let status = tumen(&format!("status --http {http}")).output().unwrap();
+        check(status.status.success(), || format!("{status:?}\n{}", node.output()))
+    });
+
+    let stored = fs::read(machine.home.path().join("state/token")).unwrap();
+    assert_eq!(tumen("token").output().unwrap().stdout, stored);
+    assert_eq!(Http::new().get(http, "/cluster").unwrap().status, 401);
 }
 
 #[test]
@@ -239,7 +315,7 @@ fn a_node_with_seeds_on_other_machines_must_say_where_its_data_lives() {
 
     for words in [["config", "check"], ["node", "--config"]] {
         let mut command = bare();
-        command.args(words).arg(&file);
+        command.env_remove(MEMORY_ONLY).args(words).arg(&file);
         let error = machine.spawn(command).failure();
         for choice in ["set data_dir", "set arbiter", "set memory_only"] {
             assert!(error.contains(choice), "{error}");

@@ -9,6 +9,7 @@ mod app;
 #[path = "../promises/backup/apps.rs"]
 mod apps;
 mod deploy;
+mod guards;
 mod nightly;
 mod proxy;
 mod undo;
@@ -97,7 +98,7 @@ fn a_consumer_counts_each_record_once_through_both_kinds_of_restore() {
     for part in [["--entity", "account/ann"], ["--partition", "partition-1"]] {
         cluster.refuse(&[&["restore", &backup, "--yes"], &part[..]].concat(), "waits for a whole backup");
     }
-    let printed = cluster.run(&["restore", &backup, "--weaker-mode", "--hold-effects"]);
+    let printed = cluster.run(&["restore", &backup, "--weaker-mode"]);
     assert_has(&printed, "partitions is 7 here, and was 4 in the backup");
     assert_has(&printed, "schedules, timers, tasks and effects are held");
     assert_has(&cluster.run(&["status"]), "effects are held");
@@ -149,7 +150,10 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
     let backlog: Json = serde_json::from_str(&cluster.get("/cluster/messages")).unwrap();
     assert_eq!(backlog["delayed"], 1);
 
-    let large = ["restore", &backup, "--entity", "account/large", "--yes"];
+    let undecided = ["restore", &backup, "--entity", "account/large", "--yes", "--no-copy"];
+    cluster.refuse(&undecided, "--skip-overdue");
+    assert_eq!(cluster.ask("show large"), "1 with 5001 lines");
+    let large = [&undecided[..], &["--skip-overdue"]].concat();
     assert_has(&interrupt_in_pause(&cluster, &large), "the application may be PAUSED");
     let (is_done, _, errors) = cluster.tumen(&["restore", &backup, "--entity", "account/ann", "--yes"]);
     assert_has(&errors, "another restore is unfinished");
@@ -159,7 +163,7 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
 
     interrupt_in_pause(&cluster, &large);
     cluster.run(&["restore", "--abandon"]);
-    let (is_done, _, errors) = cluster.tumen(&[&large[..], &["--run-overdue"]].concat());
+    let (is_done, _, errors) = cluster.tumen(&[&undecided[..], &["--run-overdue"]].concat());
     assert!(is_done, "{errors}");
     assert_has(&errors, "run `tumen restore --accept`");
     wait_until("it is paid again", PATIENCE, || {
@@ -201,7 +205,15 @@ fn a_backup_of_a_later_program_is_rejected_before_anything_is_deleted() {
     let printed = cluster.run(&["restore", &backup, "--replace", "--dry-run", "--unreadable"]);
     assert_has(&printed, "the program doesn't have the entity coupon");
     assert_eq!(cluster.ask("show ann"), "1 with 0 lines");
-    cluster.run(&["restore", &backup, "--replace", "--yes", "--unreadable"]);
+    cluster.run(&[
+        "restore",
+        &backup,
+        "--replace",
+        "--yes",
+        "--unreadable",
+        "--from-cluster",
+        &later.cluster_id(),
+    ]);
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn backups_under_load_restore_the_exact_total_in_place_and_into_other_partitions
             cluster.wait_until_settled();
         }
         assert_refused(cluster, &["restore", &blocked, "--overwrite"], "--drop-messages");
-        tumen(cluster, &["restore", &blocked, "--overwrite", "--drop-messages"]);
+        tumen(cluster, &["restore", &blocked, "--overwrite", "--drop-messages", "--yes"]);
         assert_eq!(cluster.get(0, "/entities/account/0")["is_blocked"], true);
         block(cluster, 0, false);
     });
@@ -206,7 +206,7 @@ fn an_operator_lists_skips_retries_and_drops_deposits() {
         json!([status["waiting"], status["failing"], status["dead"]])
     });
     assert!(messages(&["status"]).contains("WAITING"));
-    assert_refused(&cluster, &["messages", "drop", &first], "nothing was changed");
+    assert_refused(&cluster, &["messages", "drop", &first, "--yes"], "nothing was changed");
     assert_refused(&cluster, &["messages", "retry", "no/such id"], "nothing was changed");
     assert_refused(&cluster, &["messages", "drop"], "ID");
 
@@ -222,11 +222,11 @@ fn an_operator_lists_skips_retries_and_drops_deposits() {
     assert_eq!(cluster.get(0, "/total"), json!({ "total": TOTAL - 4321, "deposits_under_way": 4 }));
 
     block(&cluster, 1, false);
-    assert_eq!(messages(&["drop", dead[1]["id"].as_str().unwrap()]), "1 dropped\n");
+    assert_eq!(messages(&["drop", dead[1]["id"].as_str().unwrap(), "--yes"]), "1 dropped\n");
     assert_eq!(messages(&["retry", "--all"]), "2 retried\n");
     assert_total(&cluster, TOTAL - 20);
     assert_eq!(call(&cluster, 1, "balance", &json!({})), OPENING + 4301);
-    assert_eq!(messages(&["drop", "--all"]), "0 dropped\n");
+    assert_eq!(messages(&["drop", "--all", "--yes"]), "0 dropped\n");
 }
 
 #[test]

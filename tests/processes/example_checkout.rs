@@ -284,8 +284,13 @@ fn a_restore_drill_counts_and_holds_the_charges() {
 
     let (drill, _) = start("checkout", 1, true, FEW_PARTITIONS);
     let plan = tumen(&drill, &["restore", backup, "--dry-run"]);
-    assert!(plan.contains("1 of order.charge") && plan.contains("--hold-effects"), "{plan}");
-    tumen(&drill, &["restore", backup, "--hold-effects"]);
+    assert!(plan.contains("1 of order.charge") && plan.contains("tumen effects release"), "{plan}");
+    let printed = tumen(&drill, &["restore", backup]);
+    let health = String::from_utf8(command(&drill, &["health"]).output().unwrap().stdout).unwrap();
+    for text in [printed, health] {
+        let notice = "held until `tumen effects release`; calls, sent messages and children still run";
+        assert!(text.contains(notice), "{text}");
+    }
     let doctor = command(&drill, &["doctor", "--json"]).output().unwrap();
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("effects_held"), "{doctor:?}");
     assert_eq!(drill.get(0, "/state/entities/order/1")["effects"][0]["attempts"], 0);
@@ -293,6 +298,7 @@ fn a_restore_drill_counts_and_holds_the_charges() {
 
     tumen(&drill, &["effects", "release"]);
     eventually("the order ships", &json!("Shipped"), || drill.get(0, "/entities/order/1")["status"].clone());
+    assert!(!drill.get(0, "/health/cluster").to_string().contains("effects_held"));
 }
 
 #[test]

@@ -195,7 +195,10 @@ fn a_deploy_that_renames_a_kind_does_not_start_until_it_declares_the_old_one_as_
     assert!(bank.tumen("doctor").contains("Unused data"));
 
     assert!(bank.tumen("kinds delete account").contains("--yes"));
-    assert_eq!(bank.tumen("kinds delete account --yes").trim(), "deleted the stored data of account");
+    assert_eq!(
+        bank.tumen("kinds delete account --yes"),
+        "deleted the stored data of account\ntumen: This permanently deletes all stored data of account.\n"
+    );
     bank.wait_for_health("tumen kinds delete", false);
     assert_eq!(bank.call("customer/ann/deposit", 0), "1");
 }

@@ -23,7 +23,7 @@ fn holders(path: &Path) -> Vec<PathBuf> {
 }
 
 fn purge(cluster: &Cluster) -> (Option<i32>, String) {
-    let output = bare().args(["purge", "--http", &cluster.node(0).http]).output().unwrap();
+    let output = bare().args(["purge", "--yes", "--http", &cluster.node(0).http]).output().unwrap();
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 

@@ -212,7 +212,8 @@ fn silence_bootstraps_nothing_and_two_clusters_that_meet_report_it() {
         "it waits for as long as it must"
     );
 
-    tumen(&cluster, 0, &["cluster", "found"]);
+    let found = bare().args(["cluster", "found", "--yes", "--http", &cluster.node(0).http]).output().unwrap();
+    assert!(found.status.success(), "{found:?}");
     assert_ne!(cluster.wait_until_settled()["id"], id);
     cluster.put(0, "other", "of the second cluster");
     cluster.launch(1);

@@ -184,12 +184,15 @@ fn a_restored_schedule_keeps_its_phase() {
     let first = wait_for_step(&original, |step| step.is_end);
     let output = tumen(&original, 0, &["backup", backup]);
     assert!(output.status.success(), "{output:?}");
+    let id = original.get(0, "/backup")["id"].as_str().unwrap().to_owned();
     drop(original);
     let cluster = start_application(run_node);
     wait_for_step(&cluster, |step| step.is_end);
-    for words in [&["restore", backup][..], &["restore", backup, "--replace"]] {
-        let output = tumen(&cluster, 0, words);
-        assert!(output.status.success(), "{output:?}");
+    for words in [&["restore", backup][..], &["restore", backup, "--replace", "--yes"]] {
+        for command in [&[words, &["--from-cluster", &id]].concat()[..], &["effects", "release"]] {
+            let output = tumen(&cluster, 0, command);
+            assert!(output.status.success(), "{output:?}");
+        }
         let now = SystemTime::now();
         assert_eq!(phase(&wait_for_step(&cluster, |step| step.due > now)), phase(&first), "{words:?}");
     }

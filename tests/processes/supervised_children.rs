@@ -291,5 +291,5 @@ fn children_answer_and_keep_their_state_throughout_a_rolling_upgrade() {
     wait_until("the limited child is given up", PATIENCE, || {
         check(cluster.try_get(0, "/children/limited").is_err(), || "it exists".to_owned())
     });
-    assert!(tumen(&cluster, 0, &["children", "stop", "limited"]).status.success());
+    assert!(tumen(&cluster, 0, &["children", "stop", "limited", "--yes"]).status.success());
 }

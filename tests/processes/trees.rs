@@ -64,8 +64,9 @@ fn run_node(_: &str) {
     /// Each instance of a player is a member of the group, whether a directory knows it or not.
     async fn players(node: Node) -> Json<[usize; 3]> {
         let members = node.admin().groups().iter().map(|group| group.all).sum();
+        let has_team = node.lookup("team").is_ok_and(|found| found.is_some());
         let running =
-            node.count_children().running.saturating_sub(usize::from(node.lookup("team").is_some()));
+            node.count_children().map_or(0, |counts| counts.running).saturating_sub(usize::from(has_team));
         Json([members, running, node.children_of("team").len()])
     }
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).with_env_filter("warn").init();
@@ -124,14 +125,14 @@ fn a_tree_restarts_together_outlasts_a_kill_and_returns_from_a_backup() {
     run(&cluster, &["backup", &backup]);
     call(&cluster, "/children/player/keeper/crash").unwrap();
     wait_for_players(&cluster, 3);
-    run(&cluster, &["restore", &backup, "--replace"]);
+    run(&cluster, &["restore", &backup, "--replace", "--yes"]);
     wait_for_players(&cluster, 23);
 
     let host = cluster.number_of(cluster.get(0, "/children/team")["node"].as_str().unwrap());
     cluster.kill9(host);
     wait_until("the owner runs again", PATIENCE, || hire(&cluster, 20, 21));
     wait_for_players(&cluster, 24);
-    run(&cluster, &["children", "stop", "team"]);
+    run(&cluster, &["children", "stop", "team", "--yes"]);
     wait_for_players(&cluster, 0);
 }
 
@@ -147,7 +148,7 @@ fn a_large_tree_ends_with_its_owner() {
     }
     wait_for_players(&cluster, count + 3);
     let started_in = begun.elapsed();
-    run(&cluster, &["children", "stop", "team"]);
+    run(&cluster, &["children", "stop", "team", "--yes"]);
     wait_for_players(&cluster, 0);
     eprintln!("{count} children started in {started_in:?}, and ended in {:?}", begun.elapsed() - started_in);
 }

@@ -89,7 +89,9 @@ fn a_backup_is_restored_into_a_cluster_with_other_partitions_during_writes() {
         "{printed_errors}"
     );
     assert_eq!(into.nodes[0].ask("add busy 0"), (busy + 5).to_string());
-    let (done, printed, printed_errors) = into.tumen(&["restore", dir, "--overwrite"]);
+    let id = manifest["id"].as_str().unwrap();
+    let (done, printed, printed_errors) =
+        into.tumen(&["restore", dir, "--overwrite", "--yes", "--from-cluster", id]);
     assert!(done && printed.contains("0 of config"), "{printed}{printed_errors}");
     assert_eq!(into.nodes[0].ask("add busy 0"), busy.to_string());
 }
@@ -146,7 +148,7 @@ fn kinds_can_be_left_out_and_a_damaged_file_is_found() {
     // A restore that fails halfway reports what was written, and can be repeated.
     let answer = apps.client.delete(&apps.nodes[0].http, "/singletons/billing").unwrap();
     assert_eq!((answer.status, apps.nodes[0].ask("close")), (204, "close".into()));
-    let (done, _, printed_errors) = apps.tumen(&["restore", dir, "--overwrite"]);
+    let (done, _, printed_errors) = apps.tumen(&["restore", dir, "--overwrite", "--yes"]);
     assert!(!done && printed_errors.contains("the bank is closed"), "{printed_errors}");
     assert!(
         printed_errors.contains("1 of carts") && printed_errors.contains("continue with the same command"),

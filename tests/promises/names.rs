@@ -354,9 +354,9 @@ fn the_command_line_starts_asks_moves_and_stops() {
     assert!(printed.starts_with("a b moves away from node-"), "{printed}");
     let printed = does(&["children", "echo", "a b", "hello"]);
     assert!(printed.ends_with(", reply 2: hello\n"), "{printed}");
-    let printed = does(&["singletons", "stop", "one"]);
+    let printed = does(&["singletons", "stop", "one", "--yes"]);
     assert_eq!(printed, "one has stopped and is not restarted\n");
-    let (code, _, printed_errors) = tumen(&["singletons", "stop", "one"]);
+    let (code, _, printed_errors) = tumen(&["singletons", "stop", "one", "--yes"]);
     assert!(code == 1 && printed_errors.contains("not_found"), "{printed_errors}");
     let (code, _, printed_errors) = tumen(&["children", "start", "x", "--kind", "nobody"]);
     assert!(code == 1 && printed_errors.contains("known kinds: echo"), "{printed_errors}");
@@ -408,8 +408,8 @@ fn metadata_is_put_read_and_deleted_from_every_node_and_by_command() {
     assert_eq!(tumen(&["names", "meta", "get", "number"]).1, "7\n");
     let listed = tumen(&["names", "meta", "list", "--prefix", "w"]).1;
     assert!(listed.contains("word") && !listed.contains("number"), "{listed}");
-    assert_eq!(tumen(&["names", "meta", "delete", "word"]).0, 0);
-    let (code, _, printed_errors) = tumen(&["names", "meta", "delete", "word"]);
+    assert_eq!(tumen(&["names", "meta", "delete", "word", "--yes"]).0, 0);
+    let (code, _, printed_errors) = tumen(&["names", "meta", "delete", "word", "--yes"]);
     assert!(code == 1 && printed_errors.contains("not_found"), "{printed_errors}");
     assert_eq!(tumen(&["names"]).1, "none\n");
     let gone = ask("it is deleted", &|| cluster.http.delete(at(2), "/meta/a%2Fb"));

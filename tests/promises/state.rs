@@ -60,9 +60,10 @@ fn the_exported_state_of_one_cluster_can_be_imported_into_another() {
         (answer.status, answer.text())
     };
     assert_eq!(found(&into, "key-10").0, 404, "nothing was written");
-    let (done, printed) = state(&into, &["import", path, "--overwrite", "--json"]);
+    let (done, printed) = state(&into, &["import", path, "--overwrite", "--yes", "--json"]);
     assert!(done, "{printed}");
-    let report: Json = serde_json::from_str(&printed).unwrap();
+    assert!(printed.contains("the previous data is saved in"), "{printed}");
+    let report: Json = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
     assert_eq!(report, serde_json::json!({"written": 41, "overwritten": 1, "changed": true}));
     for number in 0..40 {
         assert_eq!(found(&into, &format!("key-{number}")), (200, value(number)), "{number}");

@@ -114,8 +114,11 @@ async fn start(setup: fn(Builder) -> Builder) -> TestCluster {
 
 fn host(cluster: &TestCluster, name: &str) -> usize {
     let node = cluster.node(0);
-    let found =
-        node.lookup(name).unwrap_or_else(|| panic!("{name} does not run: {:?}", node.health().reasons));
+    let found = node
+        .lookup(name)
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| panic!("{name} does not run: {:?}", node.health().reasons));
     cluster.number_of(&found.node.node)
 }
 

@@ -139,7 +139,7 @@ async fn a_schedule_that_a_call_sets_again_has_new_ids() {
     let_pass(&cluster, 2 * MINUTE).await;
 
     // This skips the overdue schedule, and so leaves its origin behind.
-    Operator::of(&cluster).restore_entity(&backup, "cart/ann", "").await.unwrap();
+    Operator::of(&cluster).restore_entity(&backup, "cart/ann", "skip_overdue=true").await.unwrap();
     ann.order_later().await.unwrap();
     let_pass(&cluster, 2 * MINUTE).await;
     let [first, second] = CHARGE_IDS.take()[..] else { panic!("expected two charges") };

@@ -62,7 +62,7 @@ async fn draw(cluster: &TestCluster, name: &str) -> Result<u64> {
 }
 
 fn host(cluster: &TestCluster, name: &str) -> Option<usize> {
-    cluster.any_node().lookup(name).map(|found| cluster.number_of(&found.node.node))
+    cluster.any_node().lookup(name).ok().flatten().map(|found| cluster.number_of(&found.node.node))
 }
 
 fn health(cluster: &TestCluster) -> String {
@@ -76,7 +76,11 @@ async fn wait_until(cluster: &TestCluster, what: &str, holds: impl Fn() -> bool)
         }
         sleep(SECOND / 10).await;
     }
-    panic!("not in time: {what}; {:?}; {}", cluster.any_node().which_children("", 100), health(cluster));
+    panic!(
+        "not in time: {what}; {:?}; {}",
+        cluster.any_node().which_children("", 100).unwrap_or_default(),
+        health(cluster)
+    );
 }
 
 async fn wait_for_host(cluster: &TestCluster, name: &str, number: usize) {
@@ -236,5 +240,5 @@ async fn invalid_labels_are_rejected() {
     assert_fails(start(&cluster, "a", ChildSpec::new().requires("")).await, "a label has 1 to 32");
     assert_fails(start(&cluster, "a", ChildSpec::new().prefers_zone("a b")).await, "not a valid zone");
     assert_fails(start(&cluster, "a", many[..12].iter().fold(gpu(), ChildSpec::prefers)).await, "too long");
-    assert_eq!(cluster.node(0).count_children().children, 0);
+    assert_eq!(cluster.node(0).count_children().unwrap().children, 0);
 }

@@ -70,7 +70,7 @@ async fn start(seed: u64) -> (TestCluster, usize) {
     let cluster = TestCluster::new(3).seed(seed).start(setup).await;
     cluster.node(0).start_child::<Mill>("mill", ()).await.unwrap();
     cluster.node(0).await_visible("mill").await.unwrap();
-    let host = cluster.number_of(&cluster.node(0).lookup("mill").unwrap().node.node);
+    let host = cluster.number_of(&cluster.node(0).lookup("mill").unwrap().unwrap().node.node);
     (cluster, host)
 }
 

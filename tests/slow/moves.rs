@@ -135,7 +135,7 @@ fn counts(cluster: &TestCluster) -> Vec<usize> {
 }
 
 fn host(node: &Node, name: &str) -> String {
-    node.lookup(name).unwrap().node.node.to_string()
+    node.lookup(name).unwrap().unwrap().node.node.to_string()
 }
 
 #[tokio::test]
@@ -244,7 +244,7 @@ async fn a_failover_keeps_the_limit_and_starts_called_children_first() {
     })
     .await
     .unwrap();
-    for name in names.iter().filter(|name| node.lookup(name).is_none()).take(4) {
+    for name in names.iter().filter(|name| node.lookup(name).ok().flatten().is_none()).take(4) {
         timeout(3 * QUERY, async { node.child::<Costly>(name).ping().await }).await.unwrap().unwrap();
     }
 

@@ -201,7 +201,10 @@ async fn overdue_schedules_run_only_on_request() {
     let_pass(&cluster, 3 * MINUTE).await;
     assert_eq!(credits(&cluster, "bob").await, [1, 2]);
 
-    for options in ["check=true", ""] {
+    let reason = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
+    assert!(reason.contains("schedules_overdue"), "{reason}");
+
+    for options in ["check=true", "skip_overdue=true"] {
         let report = restore(&cluster, &backup, options).await;
         assert_eq!(report["overdue"], json!(["deposit", "rent"]));
         assert_eq!(report["schedules"][0], json!({ "name": "deposit", "fate": "never_runs" }));

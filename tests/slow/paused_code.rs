@@ -169,7 +169,7 @@ async fn a_pod_that_is_cut_off_leaves_its_lock_to_the_successor() {
     cluster.node(0).start_singleton::<Writer>("writer", ()).await.unwrap();
     sleep(SECOND).await;
 
-    let host = cluster.number_of(&cluster.node(0).lookup("writer").unwrap().node.node);
+    let host = cluster.number_of(&cluster.node(0).lookup("writer").unwrap().unwrap().node.node);
     cluster.split(&[host]);
     let has_written = |node: usize| node != host && runs(&format!("node-{node}")) > 0;
     wait_until("the successor writes", LIMIT + 2 * SECOND, || (0..3).any(has_written)).await;
@@ -409,7 +409,7 @@ async fn each_kind_of_code_is_dropped_and_runs_again() {
     let returns = |name: &&String| !["handler", "patient", "temporary"].iter().any(|it| name.contains(it));
     wait_until("all run again", 10 * SECOND, || all.iter().filter(returns).all(|name| runs(name) > 1)).await;
     assert_eq!(holders(), ["patient child", "patient entity"]);
-    assert!(node.lookup("temporary").is_none() && runs("temporary") == 1);
+    assert!(node.lookup("temporary").unwrap().is_none() && runs("temporary") == 1);
     let reason = monitor.next().await.unwrap().reason.to_string();
     assert_eq!(reason, "it was dropped, because its node had no lease");
 

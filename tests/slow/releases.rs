@@ -210,8 +210,8 @@ struct Expected {
 }
 
 impl Model {
-    /// Sends a random message of the release `used` to each account. Only a message that a running release doesn't know
-    /// may be rejected.
+    /// Sends a random message of the release `used` to each account. Only a message that a running release doesn't know,
+    /// or that could overwrite unknown data, may be rejected.
     async fn change(&mut self, cluster: &TestCluster, node: &Node, used: &Release, running: [&Release; 2]) {
         if let Some(desk) = used.desk.filter(|_| running.iter().all(|release| release.desk.is_some())) {
             self.desks.change(cluster, node, desk).await;
@@ -225,7 +225,11 @@ impl Model {
         let sent = calls.iter().map(|(account, action, number)| send(node, used, *account, *action, *number));
         for (result, (account, action, number)) in join_all(sent).await.into_iter().zip(calls) {
             if let Err(err) = result {
-                let must_work = running.iter().all(|release| release.has(account.0, action));
+                // A worker's change replaces a whole account, which may have data of another shape.
+                let could_overwrite =
+                    account.0 == Store::Worker && err.to_string().contains("--drop-unknown-fields");
+                let must_work =
+                    !could_overwrite && running.iter().all(|release| release.has(account.0, action));
                 assert!(!must_work && err.changed() == Some(false), "{action:?} of {account:?}: {err}");
                 continue;
             }

@@ -222,7 +222,7 @@ async fn a_canary_tries_only_children_that_are_not_pinned() {
     let canary = cluster.add_node().await;
     probe(&cluster, canary, MANIFEST, 30).await.unwrap();
 
-    let host = |name: &str| cluster.number_of(&old.lookup(name).unwrap().node.node);
+    let host = |name: &str| cluster.number_of(&old.lookup(name).unwrap().unwrap().node.node);
     assert_eq!(pinned.map(host), [1; 6]);
     assert_eq!(["free", "mail"].map(host), [canary; 2]);
 }

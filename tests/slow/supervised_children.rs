@@ -28,9 +28,9 @@ async fn children_outlast_an_outage_of_minutes_in_which_a_node_stops() {
     assert!(health(&node).contains("the database is away"), "{}", health(&node));
     node.terminate_child(&names[0]).await.unwrap();
     outside(|it| it.is_down = false);
-    until(&node, "all run", || node.count_children().running == 9).await;
+    until(&node, "all run", || node.count_children().is_ok_and(|it| it.running == 9)).await;
     until(&node, "no trouble", || node.admin().troubled_actors().is_empty()).await;
-    assert_eq!(node.count_children().children, 9);
+    assert_eq!(node.count_children().unwrap().children, 9);
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn a_kind_that_only_a_node_of_weight_0_has_runs_there_under_its_own_policy
     cluster.deploy(|node| setup(node).set("weight", "0").singleton::<Tuned>("pinned", ()));
     let special = cluster.add_node().await;
     let node = cluster.node(0);
-    until(&node, "it runs", || node.lookup("pinned").is_some()).await;
+    until(&node, "it runs", || node.lookup("pinned").ok().flatten().is_some()).await;
     assert_eq!(host_of(&cluster, &node, "pinned"), special);
     for name in start_jobs(&node, 12).await {
         assert_ne!(host_of(&cluster, &node, &name), special);
@@ -106,5 +106,8 @@ async fn a_kind_that_only_a_node_of_weight_0_has_runs_there_under_its_own_policy
     assert!(outside(|it| it.steps.len()) < 25, "its stop time is 1 s");
     until_reported(&node, "no member with a factory for tuned").await;
     cluster.restart(special).await;
-    until(&node, "it runs again", || node.lookup("pinned").is_some() && health(&node).is_empty()).await;
+    until(&node, "it runs again", || {
+        node.lookup("pinned").ok().flatten().is_some() && health(&node).is_empty()
+    })
+    .await;
 }

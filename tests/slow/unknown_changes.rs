@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tumen::Builder;
+use tumen::cluster::Unknown;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
@@ -218,22 +219,41 @@ async fn the_effect_of_an_unknown_field_or_variant_of_a_change_outlasts_the_log(
 }
 
 #[tokio::test]
-async fn only_data_without_a_place_in_the_state_limits_further_changes() {
+async fn only_unknown_data_with_content_limits_further_changes() {
     let cluster = start().await;
-    commit(&cluster, STORE_TIP).await.unwrap();
+    commit(&cluster, r#"{"Store": ["ann", {"amount": 10, "tip": 0}]}"#).await.unwrap();
     deploy(&cluster, old::register).await;
+    commit(&cluster, STORE_TIP).await.unwrap();
     waste(&cluster, 33).await.unwrap();
     drop(cluster);
 
     let cluster = start().await;
     commit(&cluster, ADD_TIP).await.unwrap();
     deploy(&cluster, old::register).await;
-    assert_fails(waste(&cluster, 33).await, "skip_serializing");
+    assert_fails(waste(&cluster, 33).await, "tumen kinds rewrite till");
     assert!(is_in_health(&cluster).await);
     deploy(&cluster, dropping::register).await;
     commit(&cluster, ADD_ONE).await.unwrap();
     assert_eq!(read(&cluster).await, "16 {}");
     assert!(!is_in_health(&cluster).await);
+}
+
+#[tokio::test]
+async fn a_rewrite_of_a_state_that_fills_several_entries_reaches_every_replica() {
+    let cluster = TestCluster::new(3).seed(1).disks().start(new::register).await;
+    for _ in 0..9 {
+        cluster.node(0).call("till", Pad(MIB)).await.unwrap();
+    }
+    commit(&cluster, STORE_TIP).await.unwrap();
+    deploy(&cluster, old::register).await;
+    cluster.node(0).admin().rewrite_kind("till", Unknown::Drop).await.unwrap();
+
+    for number in 0..3 {
+        commit(&cluster, STORE_TIP.replace("ann", "bob").as_str()).await.unwrap();
+        cluster.restart(number).await;
+        cluster.settle().await;
+    }
+    assert_eq!(read(&cluster).await, r#"0 {"ann":{"amount":10},"bob":{"amount":10}}"#);
 }
 
 #[tokio::test]
@@ -247,8 +267,9 @@ async fn a_large_state_keeps_unknown_fields_and_rejects_changes() {
         commit(&cluster, STORE_TIP).await.unwrap();
         waste(&cluster, wasted).await.unwrap();
         deploy(&cluster, old::register).await;
-        assert_fails(commit(&cluster, STORE_TIP).await, "could overwrite data");
-        assert!(is_in_health(&cluster).await);
+        assert_fails(commit(&cluster, STORE_TIP).await, "could overwrite");
+        // In a change, the field is found however large the state is, so other changes continue.
+        assert_eq!(is_in_health(&cluster).await, wasted > 0);
         assert_eq!(read(&cluster).await, r#"0 {"ann":{"amount":10}}"#);
 
         // The only replica is then one that the old version has passed on.
@@ -273,7 +294,7 @@ async fn a_worker_with_its_own_format_keeps_unknown_fields_and_then_rejects_chan
         waste(&cluster, wasted).await.unwrap();
         deploy(&cluster, old_json::register).await;
         commit(&cluster, ADD_ONE).await.unwrap();
-        assert_fails(waste(&cluster, 33).await, "STATE_VERSION");
+        assert_fails(waste(&cluster, 33).await, "have reached their limit");
         assert!(is_in_health(&cluster).await);
         deploy(&cluster, new_json::register).await;
         assert_eq!(read(&cluster).await, r#"1 {"ann":{"amount":10,"tip":5}}"#, "after {wasted} MiB");
@@ -300,16 +321,16 @@ async fn a_backup_names_the_data_that_its_version_does_not_know() {
         let backup = async |query: &str| {
             http(&cluster, 0, &format!("GET /backup/kinds/till/partition-0{query}"), &[], "").await
         };
+        commit(&cluster, r#"{"Store": ["bob", {"amount": 1}]}"#).await.unwrap();
         commit(&cluster, change).await.unwrap();
         deploy(&cluster, old::register).await;
-        commit(&cluster, r#"{"Store": ["bob", {"amount": 1}]}"#).await.unwrap();
         let (_, saved) = backup("?gaps=true").await;
         assert!(saved.contains(LACK) && saved.contains("bob"), "{saved}");
         let (status, refusal) = backup("").await;
         assert!(status >= 400 && refusal.contains(LACK), "{status} {refusal}");
 
         if change == STORE_TIP {
-            commit(&cluster, r#"{"Remove": "ann"}"#).await.unwrap();
+            cluster.node(0).admin().rewrite_kind("till", Unknown::Drop).await.unwrap();
         } else {
             deploy(&cluster, new::register).await;
         }

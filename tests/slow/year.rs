@@ -41,7 +41,7 @@ async fn long_polls_that_another_node_drops_leave_nothing() {
     let setup = |node: tumen::Builder| node.partitions(1).call_deadline(600 * SECOND).register::<Feed>();
     let cluster = TestCluster::new(2).seed(1).start(setup).await;
     cluster.node(0).spawn_child::<Feed>("feed", ()).await.unwrap();
-    let host = cluster.number_of(&cluster.node(0).lookup("feed").unwrap().node.node);
+    let host = cluster.number_of(&cluster.node(0).lookup("feed").unwrap().unwrap().node.node);
     let feed = cluster.node(1 - host).child::<Feed>("feed");
     sleep(SECOND).await;
     let before = tasks();

@@ -56,6 +56,22 @@ impl MembersRecord {
         paths.into_iter().filter_map(Self::at).collect()
     }
 
+    /// Records only a node's data directory, in a directory that isn't its state directory. Members that the record already
+    /// lists remain.
+    ///
+    /// # Errors
+    /// The file can't be written. The previous record remains.
+    pub fn write_data_dir(
+        dir: &Path,
+        cluster: &ClusterName,
+        node: &NodeName,
+        address: &str,
+        data_dir: &Path,
+    ) -> io::Result<()> {
+        let MembersFile { join, members, .. } = read(&path(dir, cluster, node, address)).unwrap_or_default();
+        MembersStore::new(dir.to_owned(), cluster.clone(), node, address, join, Some(data_dir)).write(members)
+    }
+
     fn at(path: PathBuf) -> Option<Self> {
         Some(Self { contents: read(&path)?, path })
     }

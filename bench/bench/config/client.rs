@@ -72,7 +72,7 @@ async fn time_sets(node: &Node, count: u64) -> Result<Percentiles, OrderError> {
 async fn time_reads(node: &Node, keys: u64, times: u64, parsed: bool) -> Result<f64, OrderError> {
     let all: Vec<String> = (0..keys).map(|number| format!("bench/switch/{number:04}")).collect();
     for (number, key) in all.iter().enumerate() {
-        if node.cluster_config().value(key).is_none() {
+        if node.cluster_config().value(key)?.is_none() {
             node.cluster_config().set(key, number % 2 == 0).await?;
         }
     }
@@ -95,7 +95,7 @@ fn read_round(node: &Node, all: &[String], times: u64, parsed: bool) -> Result<f
         found += if parsed {
             u64::from(matches!(node.cluster_config().get::<bool>(key), Ok(Some(_))))
         } else {
-            u64::from(black_box(node.cluster_config().value(key)).is_some())
+            u64::from(black_box(node.cluster_config().value(key)).is_ok_and(|it| it.is_some()))
         };
     }
     let took = begun.elapsed().as_nanos() as f64 / times as f64;

@@ -170,7 +170,7 @@ async fn start_child(node: Node, number: u64, is_pooled: bool) -> Result<(), Ord
     while let Err(err) = node.spawn_child::<Tenant>(name(number), is_pooled).await {
         // On a busy machine a start may succeed after its deadline.
         sleep(RETRY_AFTER).await;
-        if node.lookup(name(number)).is_some() {
+        if node.lookup(name(number)).ok().flatten().is_some() {
             break;
         }
         if begun.elapsed() > READY_WITHIN {

@@ -157,7 +157,8 @@ impl Client {
     fn look_up(&self, names: u64, times: u64) -> Result<(f64, f64), OrderError> {
         let all: Vec<Name> = (0..names).map(name).collect();
         let plain: HashMap<&[u8], u64> = all.iter().map(Name::as_bytes).zip(0..).collect();
-        let lookup_ns = time_lookups(&all, times, |name| self.node.lookup(name.as_bytes()).is_some())?;
+        let lookup_ns =
+            time_lookups(&all, times, |name| self.node.lookup(name.as_bytes()).ok().flatten().is_some())?;
         Ok((lookup_ns, time_lookups(&all, times, |name| plain.contains_key(name.as_bytes()))?))
     }
 

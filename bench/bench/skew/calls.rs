@@ -112,7 +112,7 @@ fn read_places(
     let mut of_units: BTreeMap<String, f64> = BTreeMap::new();
     for (key, share) in by_rank.iter().zip(shares()) {
         let (unit, host) = if actors == Actors::Children {
-            (key.clone(), node.lookup(key).map(|found| found.node.node))
+            (key.clone(), node.lookup(key).ok().flatten().map(|found| found.node.node))
         } else {
             let partition = node.partition_for_key(key)?;
             (partition.name, partition.primary_node)

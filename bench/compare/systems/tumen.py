@@ -46,7 +46,7 @@ class Tumen(Cluster):
                 TUMEN_DATA_DIR=f"{servers.folder}/data{port}",
                 TUMEN_STATE_DIR=f"{servers.folder}/state{port}",
                 TUMEN_LOG_FILTER="warn",
-                # Only the requests that inspect the cluster would need a token.
+                # The load generator sends no token.
                 TUMEN_HTTP_OPEN="true",
                 XDG_STATE_HOME=self._secrets,
             )

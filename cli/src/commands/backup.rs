@@ -7,4 +7,5 @@ pub(crate) mod archive;
 pub(crate) mod create;
 pub(crate) mod missing;
 pub(crate) mod restore;
+mod safety_copy;
 pub(crate) mod state;

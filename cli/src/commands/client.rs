@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use sse_core::{MessageEvent, SseDecoder, SseEvent};
 use tumen::__cli::{https, read_secret_file, shapes, text};
 use tumen::config::{Address, Secret, Value};
-use tumen::config::{GeneratedSecret, HttpTls};
+use tumen::config::HttpTls;
 use tumen_actors::transport::tls;
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
@@ -155,7 +155,7 @@ pub(crate) struct ParsedResponse<T> {
     /// The parsed JSON.
     pub(crate) value: T,
     /// The reason why the node's answer may be incomplete or outdated, for people.
-    pub(super) caveat: Option<&'static str>,
+    pub(crate) caveat: Option<&'static str>,
 }
 
 fn caveat(response: &Response<ureq::Body>) -> Option<&'static str> {
@@ -167,6 +167,9 @@ fn caveat(response: &Response<ureq::Body>) -> Option<&'static str> {
         "arbiter_away" => {
             Some("the arbiter is unavailable, so the contacted node is paused and its reply may be outdated")
         }
+        "index_unchecked" => Some(
+            "the index is still being compared with a new build, so entities may be missing if its function has changed",
+        ),
         "names_lost" => {
             Some("name directories are lost, so names may be missing; see `tumen partitions --lost`")
         }
@@ -546,7 +549,7 @@ fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
         (None, Some(token)) => Secret::parse_input(&token).map_err(|err| {
 format!("TUMEN_HTTP_TOKEN {err}; it holds one token, and TUMEN_HTTP_TOKEN_FILE names a file with several")
 }),
-        (None, None) => match GeneratedSecret::Token.read() {
+        (None, None) => match super::security::token::generated() {
             Some(token) if is_loopback(&args.http) => Ok(token),
             _ => return Ok(Vec::new()),
         },

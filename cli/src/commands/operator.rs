@@ -194,6 +194,10 @@ pub(super) enum OperatorCommand {
     /// The command first verifies all checksums. It writes nothing if workers of a restored kind already have data, or
     /// if a name from the backup already has a different value or child. See --overwrite and --replace.
     ///
+    /// Before it replaces data, the command asks for confirmation and backs up the cluster. A cluster with data rejects
+    /// the backup of another cluster, unless you pass --from-cluster. After the restore of a whole backup into another
+    /// cluster, effects and other background work are paused until you run `tumen effects release`.
+    ///
     /// The application pauses until the restore is complete: calls are rejected, and no reminder, timer or hook runs.
     /// The pause survives failovers and restarts. To resume an interrupted restore, run the same command again. To
     /// cancel it, use --abandon.
@@ -238,7 +242,8 @@ pub(super) enum OperatorCommand {
     SetAside(set_aside::SetAsideCommand),
     /// Remove deleted and replaced data from the files of all nodes, while the cluster keeps serving.
     ///
-    /// Each node rewrites all its data. If any deleted data remains, the output lists it and the exit code is 1.
+    /// Each node rewrites all its data. If any deleted data remains, the output lists it and the exit code is 1. That
+    /// includes the waiting messages, effects and dead letters of deleted entities.
     ///
     /// The purge first waits for one call_deadline, and then erases the replies that are kept for retries. A call with
     /// a longer deadline that is still waiting can then time out. A replica that is offline during the purge receives

@@ -429,6 +429,11 @@ pub enum Reason {
         /// The kind and the likely cause.
         cause: String,
     },
+    /// This node's default data directory lies in a container's own layer or in memory, so its data won't last.
+    DataDirTemporary {
+        /// This node.
+        node: NodeName,
+    },
 }
 
 impl Reason {
@@ -578,6 +583,12 @@ impl fmt::Display for Reason {
                  further child can start or save state in that directory; `tumen children states` lists the kept states \
                  of children; delete them with `tumen children delete-states`, or let them expire with \
                  `Supervision::keep_state_for`"
+            ),
+            Self::DataDirTemporary { node } => write!(
+                f,
+                "the default data directory of {node} is in a container's own layer or in memory, so its data is lost \
+                 when the container is replaced or the machine restarts; set data_dir (TUMEN_DATA_DIR) to a directory \
+                 on a volume, or set memory_only (TUMEN_MEMORY_ONLY=true) to accept the loss"
             ),
             Self::HttpConnectionsFull { limit } => write!(
                 f,

@@ -1,21 +1,33 @@
-//! Moves the notes about unknown data from a value to its changed version.
+//! Moves the notes about unknown data from a value to its changed version, as far as its structs stay in their places.
+//!
+//! A struct that a handler has changed is the same struct only if something identifies it: its `id`, or its [`Place`].
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::lists;
-use crate::SortedMap;
+use super::lists::{Pairs, id};
+use super::origins::Origins;
 use crate::encoding::Error;
 use crate::encoding::tree::{Form, Kept, Value};
 
-/// Returns whether the second value has come from elsewhere, and is not the first one after a change.
-type HasArrived<'a> = &'a dyn Fn(&Value, &Value) -> bool;
+/// The reason why a change is ambiguous.
+pub(super) const UNCLEAR: &str = "a struct has data that this version doesn't know, and it is unclear what the change has made \
+    of it (a field `id` would identify it)";
 
-#[derive(Default)]
+/// What the place of a value says about its identity.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    /// It is the whole state.
+    Root,
+    /// It is under a key of a map, or at the index that was given to `List::set`.
+    Key,
+    /// It is in a field, to which the handler may have assigned another struct.
+    Field,
+    /// It is at a position in a list, or inside an element that nothing else identifies.
+    Position,
+}
+
 pub(super) struct Carrier<'a> {
-    has_arrived: Option<HasArrived<'a>>,
-    /// Values that have left their places.
-    removed: Vec<Arc<Value>>,
+    origins: &'a Origins,
     /// Values that are new in their places.
     added: Vec<Arc<Value>>,
     /// The first place where the right result is not certain.
@@ -25,112 +37,105 @@ pub(super) struct Carrier<'a> {
 }
 
 impl<'a> Carrier<'a> {
-    pub(super) fn with_arrivals(has_arrived: HasArrived<'a>) -> Self {
-        Self { has_arrived: Some(has_arrived), ..Self::default() }
+    /// Settles `changed` and the values inside it, and returns those that are new in their places. `known` is sealed.
+    ///
+    /// # Errors
+    /// The change is ambiguous.
+    pub(super) fn run(
+        origins: &'a Origins,
+        known: &Arc<Value>,
+        changed: &Arc<Value>,
+        place: Place,
+    ) -> Result<Vec<Arc<Value>>, Error> {
+        let mut carrier = Self { origins, added: Vec::new(), doubt: None, path: Vec::new() };
+        carrier.carry(known, changed, place);
+        carrier.doubt.map_or(Ok(carrier.added), Err)
     }
 
-    /// Settles `changed` and the values inside it, unless they are settled already. `known` is sealed.
-    pub(super) fn carry(&mut self, known: &Arc<Value>, changed: &Arc<Value>) {
-        if changed.is_settled() {
+    fn carry(&mut self, known: &Arc<Value>, changed: &Arc<Value>, place: Place) {
+        let note = known.kept().map(|kept| &**kept);
+        let is_read_as_other = matches!(note, Some(Kept::Instead(_)));
+        if known.hash == changed.hash && (is_read_as_other || !known.holds_kept()) {
+            changed.settle(known.kept().cloned());
+            known.walk(&mut |value| value.set_carried());
             return;
         }
 
-        let is_equal = known.hash == changed.hash;
-        match known.kept().map(|kept| (kept, &**kept)) {
-            None if is_equal && !known.holds_kept() => return settle_whole(known, changed),
-            Some((kept, Kept::Instead(_) | Kept::Absent)) if is_equal => {
-                changed.settle(Some(Arc::clone(kept)));
-                return settle_whole(known, changed);
-            }
-            Some((_, Kept::Instead(_))) => {
-                if known.unordered == changed.unordered {
-                    self.note_doubt("this version reads the stored value only in part, and has reordered it");
-                }
-                return self.replace(known, changed);
-            }
-            _ if !known.is_like(changed)
-                || is_other_tag(known, changed)
-                || !is_equal && self.has_arrived.is_some_and(|has_arrived| has_arrived(known, changed)) =>
-            {
-                return self.replace(known, changed);
-            }
-            Some((kept, Kept::More(_))) if !is_cleared(known, changed) => {
-                changed.settle(Some(Arc::clone(kept)));
-            }
-            _ => changed.settle(None),
-        }
-
-        known.set_carried();
         self.path.extend(known.name.clone());
-        self.carry_children(known, changed);
+        if is_read_as_other && known.unordered == changed.unordered {
+            self.note_doubt("this version reads the stored value only in part, and has reordered it");
+        }
+        if is_read_as_other || !self.is_same(known, changed, place) {
+            self.added.push(Arc::clone(changed));
+        } else {
+            let stays = matches!(note, Some(Kept::More(_))) && !is_cleared(known, changed);
+            changed.settle(known.kept().filter(|_| stays).cloned());
+            known.set_carried();
+            self.carry_children(known, changed, place);
+        }
         self.path.truncate(self.path.len() - usize::from(known.name.is_some()));
     }
 
-    fn carry_children(&mut self, known: &Value, changed: &Value) {
-        let mut pairs = lists::Pairs::new(&known.children, &changed.children);
-        match known.form {
-            Form::Struct | Form::Flattened => pairs.pair_by(|field| Some(field.name_hash())),
-            Form::Map => pairs.pair_by(|entry| Some(entry.children[0].unordered)),
+    /// Decides whether `changed` continues `known`, in whose place it stands.
+    fn is_same(&mut self, known: &Value, changed: &Value, place: Place) -> bool {
+        if !known.is_like(changed) || is_other_tag(known, changed) {
+            return false;
+        }
+        if !known.has_fields() || known.unordered == changed.unordered || place == Place::Root {
+            return true;
+        }
+        if id(known).is_some() || id(changed).is_some() {
+            return id(known) == id(changed);
+        }
+
+        let has_left = self.origins.has_left(known);
+        let has_arrived = self.origins.has_arrived(changed);
+        if place != Place::Key {
+            // Empty fields can do no harm, so they pass to the successor.
+            return !has_left && !has_arrived && !known.has_unknown_content();
+        }
+
+        // The key says that the struct was edited, and the content that it was exchanged.
+        if has_left && known.unknown_hash() != 0
+            || has_arrived && self.origins.has_other_data(changed, known.unknown_hash())
+        {
+            self.note_doubt(UNCLEAR);
+        }
+        true
+    }
+
+    fn carry_children(&mut self, known: &Value, changed: &Value, place: Place) {
+        let mut pairs = Pairs::new(&known.children, &changed.children);
+        let is_guess =
+            place == Place::Position && known.unordered != changed.unordered && id(known).is_none();
+        let inner = match known.form {
+            Form::Struct | Form::Flattened => {
+                pairs.pair_by(|field| Some(field.name_hash()));
+                if is_guess { place } else { Place::Field }
+            }
+            Form::Map => {
+                pairs.pair_by(|entry| Some(entry.children[0].unordered));
+                if is_guess { place } else { Place::Key }
+            }
             Form::Seq => {
                 if !pairs.pair_changed() {
-                    self.note_doubt(
-                        "its elements have data that this version doesn't know, and it is unclear which of them the \
-                         change has kept",
-                    );
+                    self.note_doubt(UNCLEAR);
                 }
+                Place::Position
             }
-            _ => pairs.pair_by(|_| Some(0)),
-        }
-        pairs.paired().for_each(|(known, changed)| self.carry(known, changed));
-        self.removed.extend(pairs.only_before().filter(|value| value.holds_kept()).cloned());
+            _ => {
+                pairs.pair_by(|_| Some(0));
+                place
+            }
+        };
+        pairs.paired().for_each(|(known, changed)| self.carry(known, changed, inner));
         self.added.extend(pairs.only_after().cloned());
     }
 
-    fn replace(&mut self, known: &Arc<Value>, changed: &Arc<Value>) {
-        self.removed.extend(known.holds_kept().then(|| Arc::clone(known)));
-        self.added.push(Arc::clone(changed));
-    }
-
-    pub(super) fn note_doubt(&mut self, reason: &str) {
+    fn note_doubt(&mut self, reason: &str) {
         let path = self.path.iter().rev();
         self.doubt.get_or_insert_with(|| path.fold(Error::new(reason), |reason, name| reason.in_field(name)));
     }
-
-    /// Returns the values that are new in their places, unless the change is ambiguous.
-    pub(super) fn into_added(self) -> Result<Vec<Arc<Value>>, Error> {
-        self.doubt.map_or(Ok(self.added), Err)
-    }
-
-    /// Follows the values that have moved to another place unchanged.
-    ///
-    /// # Errors
-    /// The change is ambiguous. The notes are at the most likely places.
-    pub(super) fn finish(mut self) -> Result<(), Error> {
-        let mut moved: SortedMap<u64, VecDeque<Arc<Value>>> = SortedMap::new();
-        for removed in &self.removed {
-            removed.walk(&mut |value| {
-                if value.holds_kept() && !value.is_leaf() {
-                    moved.entry(value.hash).or_default().push_back(Arc::clone(value));
-                }
-            });
-        }
-        for added in std::mem::take(&mut self.added) {
-            added.walk(&mut |value| {
-                if !value.is_settled()
-                    && let Some(known) = moved.get_mut(&value.hash).and_then(VecDeque::pop_front)
-                {
-                    self.carry(&known, value);
-                }
-            });
-        }
-        self.doubt.map_or(Ok(()), Err)
-    }
-}
-
-/// Finishes two equal values that have no notes inside.
-fn settle_whole(known: &Arc<Value>, changed: &Arc<Value>) {
-    known.walk(&mut |value| value.set_carried());
-    changed.walk(&mut |value| value.settle(None));
 }
 
 /// True if both are variants of an enum with `tag`, and differ. serde writes the tag as a text in the first field.

@@ -11,6 +11,8 @@ use crate::SortedMap;
 use crate::encoding::read::parse;
 use crate::encoding::tree::Value;
 
+/// Ends the name under which the other value stays.
+pub(super) const DUPLICATE_MARK: &str = "~duplicate";
 /// Number of duplicated fields that are resolved in one value.
 const FIELDS_MAX: usize = 16;
 /// Number of values of one field that are compared with its default.
@@ -60,7 +62,10 @@ fn resolve(root: &Arc<Value>, name: &str, rewrite: Rewrite, keeps_other: bool) -
         if latest.is_blank() || is_default.get(&latest.hash) == Some(&true) {
             vec![Arc::clone(earlier)]
         } else if keeps_other && !earlier.is_blank() && earlier.hash != latest.hash {
-            vec![Arc::clone(latest), earlier.renamed(format!("{}~duplicate", earlier.field_name()).into())]
+            vec![
+                Arc::clone(latest),
+                earlier.renamed(format!("{}{DUPLICATE_MARK}", earlier.field_name()).into()),
+            ]
         } else {
             vec![Arc::clone(latest)]
         }

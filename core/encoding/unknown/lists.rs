@@ -1,12 +1,12 @@
 //! Decides which elements of two versions of a list are the same. Elements have no names, and a set has no order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::SortedMap;
 use crate::encoding::tree::{Form, Value};
 
-/// Number of new elements with which a missing one is compared.
+/// Number of equal values with which one value is compared.
 pub(super) const CANDIDATES_MAX: usize = 64;
 
 type Pair<'a> = (&'a Arc<Value>, &'a Arc<Value>);
@@ -72,8 +72,8 @@ impl<'a> Pairs<'a> {
         Self { before, after, partners: vec![None; before.len()], is_taken: vec![false; after.len()] }
     }
 
-    /// Pairs the elements of a list before and after a handler. Returns false if an element with unknown data has no
-    /// partner, although the handler may have kept it.
+    /// Pairs the elements of a list before and after a handler. Returns false if it has removed one of several elements that
+    /// differ only in their unknown data.
     pub(super) fn pair_changed(&mut self) -> bool {
         let hash = |element: &Value| Some(element.hash);
         let before = count_by(self.before, hash);
@@ -83,52 +83,23 @@ impl<'a> Pairs<'a> {
         self.pair_by(hash);
         self.pair_by(|element| Some(element.unordered));
 
-        let before = count_by(self.before, label);
-        let after = count_by(self.after, label);
+        let before = count_by(self.before, id);
+        let after = count_by(self.after, id);
         self.pair_by(|element| {
-            label(element).filter(|it| before.get(it) == Some(&1) && after.get(it) == Some(&1))
+            id(element).filter(|id| before.get(id) == Some(&1) && after.get(id) == Some(&1))
         });
 
-        let has_shifted = self.partners.iter().enumerate().any(|(at, to)| to.is_some_and(|to| to != at));
-        if !has_shifted && self.after.len() >= self.before.len() {
-            self.pair_in_place(is_edited);
-        }
-        self.are_removals_certain()
+        let is_certain = self.are_removals_certain();
+        self.pair_in_place(Value::is_like);
+        is_certain
     }
 
     fn are_removals_certain(&self) -> bool {
-        // A gap is the stretch between two paired elements.
-        let mut added = BTreeMap::<usize, Vec<&Value>>::new();
-        let mut gap = 0;
-        for (element, is_taken) in self.after.iter().zip(&self.is_taken) {
-            if *is_taken {
-                gap += 1;
-            } else {
-                added.entry(gap).or_default().push(element);
-            }
-        }
-
         let mut staying: SortedMap<u64, Vec<&Value>> = SortedMap::new();
-        self.paired().for_each(|(element, _)| staying.entry(element.hash).or_default().push(element));
-
-        let mut gap = 0;
-        self.before.iter().zip(&self.partners).all(|(element, partner)| {
-            if partner.is_some() {
-                gap += 1;
-                return true;
-            }
-
-            // The program can't tell two elements apart that differ in unknown data, so either may be the removed one.
-            let mut twins = staying.get(&element.hash).into_iter().flatten().take(CANDIDATES_MAX);
-            if twins.any(|twin| twin.encode() != element.encode()) {
-                return false;
-            }
-
-            // [1, 2] becomes [2, 3] by a removal and an addition, and by two increments.
-            let is_anywhere = parts(element).len() == 1 && self.before.len() == self.after.len();
-            let gaps = if is_anywhere { added.range(..) } else { added.range(gap..=gap) };
-            let mut candidates = gaps.flat_map(|(_, added)| added).take(CANDIDATES_MAX);
-            !element.holds_kept() || candidates.all(|new| is_another(element, new))
+        self.paired().for_each(|(element, _)| staying.entry(element.unordered).or_default().push(element));
+        self.only_before().all(|removed| {
+            let mut twins = staying.get(&removed.unordered).into_iter().flatten().take(CANDIDATES_MAX);
+            twins.all(|twin| twin.unknown_hash() == removed.unknown_hash())
         })
     }
 
@@ -173,7 +144,7 @@ fn count_by(elements: &[Arc<Value>], key: impl Fn(&Value) -> Option<u64>) -> Sor
 }
 
 /// The fields of an element, or of its variant.
-pub(super) fn parts(element: &Value) -> &[Arc<Value>] {
+fn parts(element: &Value) -> &[Arc<Value>] {
     match (&element.form, &element.children[..]) {
         (Form::Variant(_), [payload]) if !payload.children.is_empty() => &payload.children,
         (_, children) => children,
@@ -183,28 +154,4 @@ pub(super) fn parts(element: &Value) -> &[Arc<Value>] {
 /// Hash of an element's field `id` or `key`.
 pub(super) fn id(element: &Value) -> Option<u64> {
     parts(element).iter().find(|part| matches!(part.field_name(), "id" | "key")).map(|part| part.hash)
-}
-
-/// Hash of the part that most likely identifies an element: its id, or its first text.
-pub(super) fn label(element: &Value) -> Option<u64> {
-    let text = || parts(element).iter().find(|part| matches!(part.form, Form::Text(_))).map(|part| part.hash);
-    id(element).or_else(text)
-}
-
-pub(super) fn count_equal_parts(one: &Value, other: &Value) -> usize {
-    parts(one).iter().zip(parts(other)).filter(|(one, other)| one.hash == other.hash).count()
-}
-
-/// True if `new`, at the position of `previous`, is the same element after a change.
-fn is_edited(previous: &Value, new: &Value) -> bool {
-    previous.is_like(new)
-        && (label(previous) == label(new)
-            || id(previous).is_none() && 2 * count_equal_parts(previous, new) > parts(previous).len())
-}
-
-/// True if `new` is certainly not `previous` after a change.
-fn is_another(previous: &Value, new: &Value) -> bool {
-    !previous.is_like(new)
-        || label(previous) != label(new)
-            && (id(previous).is_some() || parts(previous).len() > 1 && count_equal_parts(previous, new) == 0)
 }

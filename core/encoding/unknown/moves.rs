@@ -1,17 +1,16 @@
 //! Follows values that a handler moves or copies between separately stored ones: a state and the items of its collections.
 //!
 //! ```text
-//!  1. in each place    the notes stay where they are, unless a value from elsewhere has arrived there
-//!  2. each new value   takes the notes of its origin: an equal value, or one with the same label
-//!  3. what is left     a value that has vanished with its notes and resembles a new one is an error
+//!  1. in each place    the notes stay with the structs that something identifies
+//!  2. each new value   takes the notes of its origin: an equal value, or a struct with the same id
+//!  3. what is left     a struct that has vanished with its notes, while one of its type has appeared, is an error
 //! ```
 
-use std::cell::Cell;
 use std::sync::Arc;
 
-use super::carry::Carrier;
+use super::carry::{Carrier, Place, UNCLEAR};
 use super::compare::find_unknown;
-use super::origins::{Arrival, Origins, Site};
+use super::origins::{Origins, Site};
 use super::{Rewrite, encode_checked};
 use crate::encoding::Error;
 use crate::encoding::read::parse;
@@ -77,8 +76,8 @@ pub fn keep_unknown_in(places: &[SeparateValue<'_>]) -> Result<Vec<Option<Vec<u8
     for (trees, values) in all.iter().zip(added) {
         values.iter().try_for_each(|value| follow(value, trees.site, &mut origins))?;
     }
-    if !origins.are_certain() {
-        return Err(unclear());
+    if !origins.are_certain(&all) {
+        return Err(Error::new(UNCLEAR));
     }
     let encode = |(place, trees): (&SeparateValue<'_>, &Trees)| match (place.outcome, &trees.changed) {
         (SeparateOutcome::Written(bytes), Some(tree)) if tree.seal() => {
@@ -112,34 +111,22 @@ impl Trees {
         let (Some(known), Some(changed)) = (&self.known, &self.changed) else {
             return Ok(Vec::from_iter(self.changed.clone()));
         };
-        let is_unclear = Cell::new(false);
-        let has_arrived = |known: &Value, changed: &Value| {
-            let arrival = origins.arrival(known, changed, self.site);
-            is_unclear.set(is_unclear.get() || arrival == Arrival::Unclear);
-            arrival == Arrival::FromElsewhere
-        };
-        let mut carrier = Carrier::with_arrivals(&has_arrived);
-        carrier.carry(known, changed);
-        if is_unclear.get() { Err(unclear()) } else { carrier.into_added() }
+        let place = if self.site.container == Container::State { Place::Root } else { Place::Key };
+        Carrier::run(origins, known, changed, place)
     }
 }
 
 /// Gives a new value the notes of its origin. Without one, the values inside it may have origins.
 fn follow(value: &Arc<Value>, site: Site, origins: &mut Origins) -> Result<(), Error> {
+    if value.is_leaf() {
+        return Ok(());
+    }
     let mut inside = value.children.clone();
     if let Some(origin) = origins.take(value, site) {
-        let mut carrier = Carrier::default();
-        carrier.carry(&origin, value);
+        let added = Carrier::run(origins, &origin, value, Place::Field)?;
         if value.is_settled() {
-            inside = carrier.into_added()?;
+            inside = added;
         }
     }
-    inside.iter().filter(|value| !value.is_leaf()).try_for_each(|value| follow(value, site, origins))
-}
-
-fn unclear() -> Error {
-    Error::new(
-        "an item has data that this version doesn't know, and it is unclear where the change has moved it (a field `id` \
-         would identify it)",
-    )
+    inside.iter().try_for_each(|value| follow(value, site, origins))
 }

@@ -1,68 +1,52 @@
-//! Traces each value that a handler has written back to the value that it came from, so that unknown data can follow
-//! it.
+//! Traces each value that is new in its place back to the value that it came from, so that unknown data can follow it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::lists::{CANDIDATES_MAX, count_equal_parts, id, label, parts};
+use super::lists::{CANDIDATES_MAX, id};
 use super::moves::{Container, SeparateOutcome, SeparateValue, Trees};
 use crate::SortedMap;
-use crate::encoding::tree::{Form, Value, mix};
+use crate::encoding::tree::{Form, Value};
 
-/// Identity of a place.
+/// Identity of a separately stored value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Site {
     pub(super) at: usize,
     pub(super) container: Container,
 }
 
-/// The way in which a value has taken the place of a different one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Arrival {
-    /// It is the previous value after a change.
-    InPlace,
-    FromElsewhere,
-    Unclear,
-}
-
 /// The values that the handler has seen, at any depth.
 #[derive(Default)]
 pub(super) struct Origins {
-    by_hash: SortedMap<u64, Twins>,
-    /// By [`identity`].
-    by_identity: SortedMap<u64, Vec<Origin>>,
-    /// Number of the written values with each hash.
-    written: SortedMap<u64, usize>,
-    /// For each record in the state, before and after the change: the hash of the name of its outermost field.
-    fields: SortedMap<*const Value, u64>,
-    /// The new values without an origin, by their [`sort`].
-    unexplained: SortedMap<u64, Vec<(Site, Arc<Value>)>>,
+    /// By the hash of what the program knows of them.
+    by_content: SortedMap<u64, Twins>,
+    /// The structs that have an [`id`].
+    by_id: SortedMap<u64, Vec<Origin>>,
+    /// The [field names](names_of) of the new structs without an origin.
+    unexplained: BTreeSet<Vec<u64>>,
+    unexplained_ids: BTreeSet<u64>,
 }
 
 #[derive(Clone)]
 struct Origin {
     value: Arc<Value>,
     site: Site,
-    fate: Fate,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
-    Stays,
-    /// Its place was written, and no longer has such a value.
-    Overwritten,
-    Removed,
+    /// True if it is a whole item or state.
+    is_whole: bool,
 }
 
 /// Values that are equal to the program. Their unknown data may differ.
 #[derive(Default)]
 struct Twins {
     all: Vec<Origin>,
+    /// Their number in the sites that the handler has written or removed, before and after it.
+    count_before: usize,
+    count_after: usize,
     /// All before this position are carried.
     next: usize,
     /// Positions of those that new values have taken.
     moved: Vec<usize>,
-    /// The containers to which they have come from other places.
+    /// The containers of those new values.
     targets: BTreeSet<Container>,
     /// True if there were more new values than those that have left their places.
     is_copied: bool,
@@ -71,163 +55,94 @@ struct Twins {
 impl Origins {
     pub(super) fn of(places: &[SeparateValue<'_>], all: &[Trees]) -> Self {
         let mut origins = Self::default();
-        for (place, trees) in places.iter().zip(all) {
-            let mut hashes = BTreeSet::new();
-            if let Some(changed) = &trees.changed {
-                changed.walk(&mut |value| {
-                    if !value.is_leaf() {
-                        hashes.insert(value.hash);
-                        *origins.written.entry(value.hash).or_default() += 1;
-                    }
-                });
-            }
-
-            if place.container == Container::State {
-                trees.known.iter().chain(&trees.changed).for_each(|state| origins.add_fields(state));
-            }
-
-            if !place.was_read {
-                continue;
-            }
+        for (place, trees) in places.iter().zip(all).filter(|(place, _)| place.was_read) {
             let Some(known) = &trees.known else { continue };
+            let is_changed = !matches!(place.outcome, SeparateOutcome::Unchanged);
             known.walk(&mut |value| {
-                if !is_record(value) && (value.is_leaf() || !value.holds_kept()) {
+                if !is_recognisable(value) {
                     return;
                 }
-
-                let fate = match place.outcome {
-                    SeparateOutcome::Removed => Fate::Removed,
-                    SeparateOutcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
-                    SeparateOutcome::Written(_) | SeparateOutcome::Unchanged => Fate::Stays,
+                let origin = Origin {
+                    value: Arc::clone(value),
+                    site: trees.site,
+                    is_whole: Arc::ptr_eq(value, known),
                 };
-                let origin = Origin { value: Arc::clone(value), site: trees.site, fate };
-                if let Some(identity) = identity(value) {
-                    origins.by_identity.entry(identity).or_default().push(origin.clone());
+                if let Some(id) = id(value).filter(|_| value.has_fields()) {
+                    origins.by_id.entry(id).or_default().push(origin.clone());
                 }
-                origins.by_hash.entry(value.hash).or_default().all.push(origin);
+                let twins = origins.by_content.entry(value.unordered).or_default();
+                twins.count_before += usize::from(is_changed);
+                twins.all.push(origin);
             });
         }
 
+        for changed in all.iter().flat_map(|trees| &trees.changed) {
+            changed.walk(&mut |value| {
+                if let Some(twins) = origins.by_content.get_mut(&value.unordered) {
+                    twins.count_after += 1;
+                }
+            });
+        }
         origins
     }
 
-    fn add_fields(&mut self, state: &Value) {
-        for field in &state.children {
-            let name = field.name_hash();
-            field.walk(&mut |value| {
-                self.fields.extend(is_record(value).then_some((Arc::as_ptr(value), name)));
-            });
-        }
+    /// Returns whether a value that is no longer in its place is as frequent as before, and so has gone to another one.
+    pub(super) fn has_left(&self, known: &Value) -> bool {
+        let twins = self.by_content.get(&known.unordered);
+        twins.is_some_and(|twins| (1..=twins.count_after).contains(&twins.count_before))
     }
 
-    fn are_in_two_fields(&self, one: &Value, other: &Value) -> bool {
-        let field_of = |value: &Value| self.fields.get(&std::ptr::from_ref(value));
-        field_of(one).zip(field_of(other)).is_some_and(|(one, other)| one != other)
+    /// Returns whether a value that is new in its place is no more frequent than before, and so has come from another one.
+    pub(super) fn has_arrived(&self, changed: &Value) -> bool {
+        self.by_content.get(&changed.unordered).is_some_and(|twins| twins.count_after <= twins.count_before)
     }
 
-    /// Returns whether a value of the state was in another field before, and is there no longer.
-    fn has_left_other_field(&self, value: &Value) -> bool {
-        let twins = self.by_hash.get(&value.hash).map(|twins| &twins.all[..]);
-        self.written.get(&value.hash) == Some(&1)
-            && matches!(twins, Some([only]) if self.are_in_two_fields(&only.value, value))
-    }
-
-    /// Judges `changed`, which differs from `known` and stands in its place.
-    pub(super) fn arrival(&self, known: &Value, changed: &Value, site: Site) -> Arrival {
-        if !is_record(changed) || id(known).is_some() && id(known) == id(changed) {
-            return Arrival::InPlace;
-        }
-
-        let is_source = |origin: &Origin| id(changed).is_some() || origin.fate == Fate::Removed;
-        if identity(known) != identity(changed)
-            && (self.namesakes(changed).any(is_source) || self.has_left_other_field(changed))
-        {
-            return Arrival::FromElsewhere;
-        }
-
-        let twins = self.by_hash.get(&changed.hash).into_iter().flat_map(|twins| twins.outside(site));
-        let Some(origin) = twins.max_by_key(|origin| origin.fate) else { return Arrival::InPlace };
-        let is_renamed = label(known) != label(changed);
-        let is_foreign = origin.site.container != site.container;
-        match origin.fate {
-            _ if !known.holds_kept() && !origin.value.holds_kept() => Arrival::InPlace,
-            _ if is_renamed && is_foreign => Arrival::FromElsewhere,
-            Fate::Stays => Arrival::InPlace,
-            // In a list of balances, for example, one value often becomes what another was.
-            Fate::Overwritten
-                if !is_renamed && !is_foreign && matches!(site.container, Container::Map(_)) =>
-            {
-                Arrival::InPlace
-            }
-            Fate::Removed if is_renamed || !known.holds_kept() => Arrival::FromElsewhere,
-            _ if self.written.contains_key(&known.hash) => Arrival::FromElsewhere,
-            _ => Arrival::Unclear,
-        }
+    /// Returns whether a value that was equal to this one has unknown data with another hash.
+    pub(super) fn has_other_data(&self, value: &Value, unknown_hash: u64) -> bool {
+        let twins = self.by_content.get(&value.unordered).into_iter().flat_map(|twins| &twins.all);
+        twins.take(CANDIDATES_MAX).any(|origin| origin.value.unknown_hash() != unknown_hash)
     }
 
     /// Returns the origin of a new value. All values that stay in their places must be carried by now.
-    pub(super) fn take(&mut self, value: &Arc<Value>, site: Site) -> Option<Arc<Value>> {
-        let equal = self.by_hash.get_mut(&value.hash).and_then(|twins| twins.take(site));
-        let origin = equal.or_else(|| self.before_change(value, site));
-        if origin.is_none() && is_record(value) {
-            self.unexplained.entry(sort(value)).or_default().push((site, Arc::clone(value)));
+    pub(super) fn take(&mut self, value: &Value, site: Site) -> Option<Arc<Value>> {
+        let equal = self.by_content.get_mut(&value.unordered).and_then(|twins| twins.take(site));
+        let origin = equal.or_else(|| self.with_same_id(value, site));
+        if origin.is_none() && value.has_fields() {
+            self.unexplained.insert(names_of(value));
+            self.unexplained_ids.extend(id(value));
         }
         origin
     }
 
-    /// The origin of a value that has both moved and changed.
-    fn before_change(&self, value: &Value, site: Site) -> Option<Arc<Value>> {
-        let has_id = id(value).is_some();
-        let is_elsewhere = |it: &Origin| it.site != site || self.are_in_two_fields(&it.value, value);
-        let moved = self.namesakes(value).filter(|it| !it.value.is_carried() && (has_id || is_elsewhere(it)));
-        let mut found: Vec<_> = moved.collect();
-        if found.is_empty() && has_id {
-            let is_copy = |it: &&Origin| it.site != site && it.value.shape() == value.shape();
-            found.extend(self.namesakes(value).filter(is_copy).take(1));
-        }
-        match found[..] {
-            [only] => Some(Arc::clone(&only.value)),
-            _ => None,
-        }
-    }
-
-    fn namesakes<'a>(&'a self, value: &'a Value) -> impl Iterator<Item = &'a Origin> {
-        let all = identity(value).and_then(|identity| self.by_identity.get(&identity));
-        all.into_iter().flatten().take(CANDIDATES_MAX).filter(|origin| have_one_type(&origin.value, value))
+    /// The origin of a struct that has both moved and changed, or that is the edited copy of an item.
+    fn with_same_id(&self, value: &Value, site: Site) -> Option<Arc<Value>> {
+        let names = names_of(value);
+        let all = self.by_id.get(&id(value).filter(|_| value.has_fields())?)?;
+        let (staying, vacated): (Vec<&Origin>, Vec<&Origin>) = (all.iter().take(CANDIDATES_MAX))
+            .filter(|origin| may_have_one_type(&names_of(&origin.value), &names))
+            .partition(|origin| origin.value.is_carried());
+        let origin = match vacated[..] {
+            [only] => only,
+            [] => staying.into_iter().find(|origin| origin.is_whole && origin.site != site)?,
+            _ => return None,
+        };
+        Some(Arc::clone(&origin.value))
     }
 
     /// Returns false if unknown data may be lost or at the wrong value, after all new values were taken.
-    pub(super) fn are_certain(&self) -> bool {
-        let may_have_moved = |origin: &Origin| {
-            let similar = self.unexplained.get(&sort(&origin.value)).into_iter().flatten();
-            // The items come after the state.
-            similar.rev().take(CANDIDATES_MAX).any(|(site, new)| {
-                (*site != origin.site || self.are_in_two_fields(&origin.value, new))
-                    && origin.may_have_become(new, *site)
-            })
-        };
-        let all = self.by_hash.values().flat_map(|twins| &twins.all);
-        let mut vanished = all.filter(|it| it.value.holds_kept() && !it.value.is_carried());
-        self.by_hash.values().all(Twins::are_certain) && !vanished.any(may_have_moved)
-    }
-}
+    pub(super) fn are_certain(&self, all: &[Trees]) -> bool {
+        let mut vanished = BTreeSet::new();
+        for known in all.iter().flat_map(|trees| &trees.known) {
+            known.walk(&mut |value| {
+                let is_removed = id(value).is_some_and(|id| !self.unexplained_ids.contains(&id));
+                if value.has_fields() && value.has_unknown_content() && !value.is_carried() && !is_removed {
+                    vanished.insert(names_of(value));
+                }
+            });
+        }
 
-impl Origin {
-    fn may_have_become(&self, new: &Value, site: Site) -> bool {
-        let previous = &*self.value;
-        if !have_one_type(previous, new) {
-            return false;
-        }
-        let equal = count_equal_parts(previous, new);
-        let count = parts(previous).len();
-        // A list of limited length drops one item for each new one.
-        let is_same_list =
-            site.container == self.site.container && matches!(site.container, Container::List(_));
-        match id(previous) {
-            Some(previous) => id(new) == Some(previous) || !is_same_list && count > 1 && equal + 1 == count,
-            None if site == self.site => 2 * equal >= count,
-            None => !is_same_list || label(previous) == label(new) && 2 * equal >= count,
-        }
+        let may_be_edited = |old: &Vec<u64>| self.unexplained.iter().any(|new| may_have_one_type(old, new));
+        self.by_content.values().all(Twins::are_certain) && !vanished.iter().any(may_be_edited)
     }
 }
 
@@ -237,60 +152,50 @@ impl Twins {
         let origin = match self.all.get(self.next) {
             Some(origin) => {
                 self.moved.push(self.next);
-                origin.clone()
+                origin
             }
+            // Within one state, an equal struct may as well be a new one. The items come after the state.
             None => {
-                let origin = self.outside(site).next()?.clone();
+                let origin = self.all.iter().rev().take(CANDIDATES_MAX).find(|origin| origin.site != site)?;
                 self.is_copied = true;
                 origin
             }
         };
-        self.targets.extend((origin.site != site).then_some(site.container));
-        Some(origin.value)
-    }
-
-    /// Some of those in other places. The items come after the state, which may have very many.
-    fn outside(&self, site: Site) -> impl Iterator<Item = &Origin> {
-        self.all.iter().rev().take(CANDIDATES_MAX).filter(move |origin| origin.site != site)
+        self.targets.insert(site.container);
+        Some(Arc::clone(&origin.value))
     }
 
     /// Twins whose unknown data differs can only move together.
     fn are_certain(&self) -> bool {
         let have_moved_together =
             self.targets.len() == 1 && !self.is_copied && self.all.iter().all(|it| it.value.is_carried());
-        if self.targets.is_empty() || have_moved_together || self.all.len() == 1 {
+        if self.targets.is_empty() || have_moved_together {
             return true;
         }
         let others = self.all.iter().filter(|origin| self.is_copied || !origin.value.is_carried());
         let mut candidates =
-            self.moved.iter().map(|at| &self.all[*at]).chain(others).map(|it| it.value.encode());
+            self.moved.iter().map(|at| &self.all[*at]).chain(others).map(|it| it.value.unknown_hash());
         candidates.next().is_none_or(|first| candidates.all(|other| other == first))
     }
 }
 
-const fn is_record(value: &Value) -> bool {
-    value.has_fields() || matches!(value.form, Form::Variant(_))
-}
-
-/// Hash that the values of one type or variant share.
-fn sort(value: &Value) -> u64 {
-    let first = parts(value).first().map_or(0, |part| part.name_hash());
-    mix(Value::combine(&value.form, std::iter::empty(), true), first)
-}
-
-/// Hash of the part that names a record: its id, or a first field that is a text or has a name such as `order_id`.
-fn identity(value: &Value) -> Option<u64> {
-    if !is_record(value) {
-        return None;
+/// Returns whether an equal value elsewhere is this one. All empty carts are equal, so an empty value isn't recognisable.
+fn is_recognisable(value: &Value) -> bool {
+    match value.form {
+        Form::Struct | Form::Flattened => !value.is_blank() || id(value).is_some(),
+        Form::Variant(_) => true,
+        Form::Map | Form::Seq => !value.is_blank() && value.holds_kept(),
+        Form::Plain(_) | Form::Text(_) | Form::Entry | Form::Some => false,
     }
-    let first = parts(value).first()?;
-    let is_name = matches!(first.form, Form::Text(_)) || first.field_name().ends_with("_id");
-    id(value).or(is_name.then_some(first.hash))
 }
 
-/// Either value may omit some fields, as with `skip_serializing_if`.
-fn have_one_type(one: &Value, other: &Value) -> bool {
-    let [ones, others] =
-        [one, other].map(|it| BTreeSet::from_iter(parts(it).iter().map(|part| part.field_name())));
-    one.is_like(other) && (ones.is_subset(&others) || others.is_subset(&ones))
+/// The hashes of a struct's field names, in their order.
+fn names_of(value: &Value) -> Vec<u64> {
+    value.children.iter().map(|field| field.name_hash()).collect()
+}
+
+/// Either struct may omit some fields, as with `skip_serializing_if`.
+fn may_have_one_type(one: &[u64], other: &[u64]) -> bool {
+    let is_within = |part: &[u64], all: &[u64]| part.iter().all(|name| all.contains(name));
+    is_within(one, other) || is_within(other, one)
 }

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::*;
+use crate::encoding::{decode_reporting_skipped, encode_with_types};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 enum OldStatus {
@@ -100,30 +101,83 @@ fn unknown_variants_survive_at_any_depth() {
 }
 
 #[test]
-fn unknown_fields_follow_the_elements_of_a_list() {
+fn unknown_fields_follow_the_unchanged_elements_of_a_list() {
     let tea = item("tea", 1, "a");
     let rye = item("rye", 2, "b");
-    let oat = item("oat", 3, "c");
-    let stored = vec![tea.clone(), rye.clone(), oat.clone()];
+    let stored = vec![tea.clone(), rye.clone()];
     let after = |change: fn(&mut Vec<OldItem>)| changed_by(&stored, change).unwrap();
-    let counted = after(|list| list.iter_mut().for_each(|item| item.count += 1));
-    assert_eq!(counted, [item("tea", 2, "a"), item("rye", 3, "b"), item("oat", 4, "c")]);
-    let sorted = after(|list| {
-        list[0].count = 9;
-        list.sort_by_key(|item| item.count);
-    });
-    assert_eq!(sorted, [rye.clone(), oat.clone(), item("tea", 9, "a")]);
-    let shifted = after(|list| {
-        list.remove(0);
-        list.push(OldItem { name: "jam".into(), count: 1 });
-    });
-    assert_eq!(shifted, [rye.clone(), oat, item("jam", 1, "")]);
-    let replaced = after(|list| list[2] = OldItem { name: "jam".into(), count: 7 });
-    assert_eq!(replaced, [tea, rye, item("jam", 7, "")]);
+    assert_eq!(after(|list| list.reverse()), [rye.clone(), tea.clone()]);
+    assert_eq!(after(|list| drop(list.remove(0))), std::slice::from_ref(&rye));
+    assert_eq!(after(|list| list.push(list[0].clone())), [tea, rye, item("tea", 1, "")]);
 
     let set: HashSet<Item> = (0..50).map(|n| item(&n.to_string(), n, &format!("note {n}"))).collect();
     let without = changed_by(&set, |old: &mut HashSet<OldItem>| old.retain(|item| item.count != 7));
     assert_eq!(without.unwrap(), set.into_iter().filter(|item| item.count != 7).collect());
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct OldLine {
+    id: u8,
+    count: u32,
+}
+
+#[test]
+fn a_struct_with_an_id_keeps_its_fields_wherever_it_moves() {
+    let line = |id: u8, count: u32, note: &str| json!({ "id": id, "count": count, "note": note });
+    let stored = (vec![line(1, 1, "a"), line(2, 1, "b"), line(3, 1, "c")], Json::Null);
+    let changed = changed_by(&stored, |(lines, done): &mut (Vec<OldLine>, Option<OldLine>)| {
+        *done = Some(OldLine { count: 9, ..lines.remove(0) });
+        lines[0].count = 5;
+        lines[1] = OldLine { id: 4, count: 1 };
+    });
+    assert_eq!(changed.unwrap(), (vec![line(2, 5, "b"), json!({ "id": 4, "count": 1 })], line(1, 9, "a")));
+}
+
+#[test]
+fn a_key_identifies_a_struct_unless_its_content_says_otherwise() {
+    let stored = BTreeMap::from([(1, item("tea", 1, "a")), (2, item("rye", 2, "b"))]);
+    let after = |change: fn(&mut BTreeMap<u8, OldItem>)| changed_by(&stored, change);
+
+    let counted = after(|map| map.values_mut().for_each(|item| item.count += 1));
+    assert_eq!(counted.unwrap(), [(1, item("tea", 2, "a")), (2, item("rye", 3, "b"))].into());
+    let renamed =
+        after(|map| *map = std::mem::take(map).into_iter().map(|(key, it)| (key + 7, it)).collect());
+    assert_eq!(renamed.unwrap(), [(8, item("tea", 1, "a")), (9, item("rye", 2, "b"))].into());
+    assert_unclear(after(|map| *map = [(1, map[&2].clone()), (2, map[&1].clone())].into()));
+}
+
+#[test]
+fn a_new_struct_never_inherits_the_fields_of_a_removed_one() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Room<G> {
+        guest: Option<G>,
+        visits: u32,
+    }
+    let stored = Room { guest: Some(item("ann", 1, "passport")), visits: 0 };
+    let bob = || OldItem { name: "bob".into(), count: 1 };
+    assert_unclear(changed_by(&stored, |old: &mut Room<OldItem>| old.guest = Some(bob())));
+    assert_eq!(changed_by(&stored, |old: &mut Room<OldItem>| old.guest = None).unwrap().guest, None);
+
+    // All empty structs are equal, so that shows no move.
+    let empty = BTreeMap::from([(1, item("", 0, "coupon"))]);
+    assert_unclear(changed_by(&empty, |old: &mut BTreeMap<u8, OldItem>| {
+        *old = [(2, old[&1].clone())].into()
+    }));
+}
+
+#[test]
+fn empty_unknown_fields_pass_to_the_successor() {
+    let stored = json!({ "lines": [{ "name": "tea", "count": 1, "is_active": false }] });
+    let changed = changed_by(&stored, |old: &mut BTreeMap<String, Vec<OldItem>>| {
+        old.values_mut().for_each(|lines| lines[0].count = 2);
+    });
+    assert_eq!(changed.unwrap(), json!({ "lines": [{ "name": "tea", "count": 2, "is_active": false }] }));
+}
+
+#[track_caller]
+fn assert_unclear<T: std::fmt::Debug>(changed: Result<T, Error>) {
+    let err = changed.unwrap_err();
+    assert!(err.to_string().contains("unclear"), "{err}");
 }
 
 #[test]
@@ -139,14 +193,9 @@ fn a_value_takes_its_unknown_data_to_another_place() {
 
 #[test]
 fn an_ambiguous_change_is_rejected() {
-    let unclear = |err: Error| assert!(err.to_string().contains("unclear"), "{err}");
-    unclear(
-        changed_by(&vec![refunded(1), refunded(2)], |old: &mut Vec<OldStatus>| old.truncate(1)).unwrap_err(),
-    );
-    // The item may have a new name, or be another one.
-    unclear(
-        changed_by(&vec![item("tea", 1, "a")], |old: &mut Vec<OldItem>| old[0].name.push('s')).unwrap_err(),
-    );
+    assert_unclear(changed_by(&vec![refunded(1), refunded(2)], |old: &mut Vec<OldStatus>| old.truncate(1)));
+    // The item may be edited, or be another one.
+    assert_unclear(changed_by(&vec![item("tea", 1, "a")], |old: &mut Vec<OldItem>| old[0].count += 1));
     let set = BTreeSet::from([Status::Open, refunded(1), refunded(2)]);
     assert!(
         changed_by(&set, |old: &mut BTreeSet<OldStatus>| old.retain(|it| *it == OldStatus::Open)).is_err()
@@ -185,10 +234,10 @@ fn types_with_flatten_tag_and_untagged_keep_unknown_data_and_follow_aliases() {
     let stored = json!({ "name": "tea", "count": 1, "note": "a", "log": [paid, refund], "any": any });
     let changed: Json = changed_by(&stored, |old: &mut Old| {
         old.item.count = 2;
-        old.events[0] = Tagged::Paid { cents: 5 };
+        old.events.reverse();
     })
     .unwrap();
-    let events = json!([{ "type": "Paid", "cents": 5, "by": "ann" }, refund]);
+    let events = json!([refund, { "type": "Paid", "cents": 1, "by": "ann" }]);
     assert_eq!(changed, json!({ "name": "tea", "count": 2, "note": "a", "events": events, "any": any }));
 }
 
@@ -291,184 +340,69 @@ fn a_field_under_two_names_is_resolved_at_any_depth() {
     assert_eq!(decode::<Order>(&resolved).unwrap().status, Status::Paid, "the default gives way");
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Order<I, S> {
-    item: I,
-    status: S,
-    history: Vec<S>,
-}
-
 #[derive(Serialize, Deserialize)]
 enum Change<I, S> {
-    Put(u8, Order<I, S>),
-    SetStatus { key: u8, status: S },
-    Count(u8),
-    Remove(u8),
+    Put { by: String, key: u8, item: I },
+    SetStatus(u8, S),
+    Remove { name: String },
 }
 
-type OldChange = Change<OldItem, OldStatus>;
-type OldOrders = BTreeMap<u8, Order<OldItem, OldStatus>>;
-
-const TYPES: Rewrites = Rewrites { state: rewrite::<OldOrders>, change: rewrite::<OldChange> };
-
-/// A replica of the old version.
-struct Replica(OldOrders, KeptData);
-
-impl Replica {
-    fn new(orders: &BTreeMap<u8, Order<Item, Status>>) -> Self {
-        let stored = encode(orders).unwrap();
-        Self(decode(&stored).unwrap(), KeptData::new(stored.len(), Some(&stored)))
-    }
-
-    fn apply(&mut self, change: &[u8]) {
-        self.1.record(change);
-        match decode::<OldChange>(change).unwrap() {
-            Change::Put(key, order) => drop(self.0.insert(key, order)),
-            Change::SetStatus { key, status } => {
-                let order = self.0.get_mut(&key).unwrap();
-                order.status = status;
-            }
-            Change::Count(key) => self.0.get_mut(&key).unwrap().item.count += 1,
-            Change::Remove(key) => drop(self.0.remove(&key)),
-        }
-    }
-
-    fn commit(&mut self, change: &OldChange) -> Result<Vec<u8>, Error> {
-        let change = encode(change)?;
-        let changed_state = || {
-            let mut copy = Self(decode(&encode(&self.0)?)?, KeptData::default());
-            copy.apply(&change);
-            encode(&copy.0)
-        };
-        let completed = self.1.complete(&change, || encode(&self.0), changed_state, TYPES)?;
-        self.apply(&completed);
-        Ok(completed)
-    }
-
-    fn snapshot(&mut self) -> BTreeMap<u8, Order<Item, Status>> {
-        let (state, doubt) = self.1.merge(encode(&self.0).unwrap(), TYPES);
-        assert!(doubt.is_none(), "{doubt:?}");
-        decode(&state).unwrap()
-    }
-}
-
-fn order(count: u32, note: &str, status: Status) -> Order<Item, Status> {
-    Order { item: item("tea", count, note), history: vec![Status::Open, status.clone()], status }
+/// Returns the verdict of an old primary that has read this stored value, and now has this state.
+fn check<Old: Serialize + DeserializeOwned>(
+    stored: &impl Serialize,
+    state: &impl Serialize,
+    change: &Change<OldItem, OldStatus>,
+) -> Result<(), Error> {
+    let stored = encode(stored)?;
+    let known = encode_with_types(&decode::<Old>(&stored)?)?;
+    let mut types = UnknownTypes::of(&stored, &known, rewrite::<Old>).unwrap();
+    types.check_change(&encode_with_types(change)?, &|| encode_with_types(state))
 }
 
 #[test]
-fn a_replica_keeps_the_unknown_data_of_its_state_and_of_later_changes() {
-    let mut replica =
-        Replica::new(&(1..=3).map(|key| (key, order(1, "first", refunded(key.into())))).collect());
-    for change in [
-        Change::Put(2, order(1, "second", Status::Paid)),
-        Change::Put(4, order(1, "outdated", Status::Disputed)),
-        Change::Put(4, order(1, "second", Status::Open)),
-        Change::SetStatus { key: 4, status: refunded(40) },
-        Change::Count(1),
-        Change::Count(4),
-        Change::Remove(3),
-    ] {
-        replica.apply(&encode(&change).unwrap());
-    }
-    let fourth = Order { status: refunded(40), ..order(2, "second", Status::Open) };
-    let expected = [(1, order(2, "first", refunded(1))), (2, order(1, "second", Status::Paid)), (4, fourth)];
-    assert_eq!(replica.snapshot(), expected.clone().into());
-    assert_eq!(replica.snapshot(), expected.into());
-}
+fn a_change_is_rejected_if_it_has_a_type_with_unknown_data() {
+    type Old = Vec<(OldItem, OldStatus)>;
+    let tea = OldItem { name: "tea".into(), count: 1 };
+    let state = vec![(tea.clone(), OldStatus::Unknown)];
+    let put = Change::Put { by: "ann".into(), key: 9, item: tea };
+    let stored = [(item("tea", 1, "coupon"), refunded(1))];
 
-#[test]
-fn a_primary_adds_unknown_data_to_a_change_that_replaces_it_or_rejects_the_change() {
-    let stored = (1..=2).map(|key| (key, order(1, "first", refunded(key.into())))).collect();
-    let mut primary = Replica::new(&stored);
-    let mut replica = Replica::new(&stored);
-    for count in 2..4 {
-        let mut changed = primary.0[&2].clone();
-        changed.item.count = count;
-        let logged = primary.commit(&Change::Put(2, changed)).unwrap();
-        assert!(
-            matches!(decode(&logged).unwrap(), Change::Put(2, new) if new == order(count, "first", refunded(2)))
-        );
-        replica.apply(&logged);
-    }
-    let reason = primary.commit(&Change::Put(9, primary.0[&1].clone())).unwrap_err();
+    let reason = check::<Old>(&stored, &state, &put).unwrap_err().to_string();
+    assert!(reason.contains("`OldItem` could overwrite a stored one with `note`"), "{reason}");
+    let reason = check::<Old>(&stored, &state, &Change::SetStatus(9, OldStatus::Unknown)).unwrap_err();
     assert!(reason.to_string().contains("`other` variant"), "{reason}");
 
-    let new = decode(&encode(&order(1, "", Status::Open)).unwrap()).unwrap();
-    for change in [Change::Remove(1), Change::Put(1, new)] {
-        replica.apply(&primary.commit(&change).unwrap());
-    }
-    let expected = BTreeMap::from([(1, order(1, "", Status::Open)), (2, order(3, "first", refunded(2)))]);
-    assert_eq!((primary.snapshot(), replica.snapshot()), (expected.clone(), expected));
+    check::<Old>(&stored, &state, &Change::SetStatus(0, OldStatus::Paid)).unwrap();
+    check::<Old>(&stored, &state, &Change::Remove { name: "tea".into() }).unwrap();
+    check::<Old>(&[(item("tea", 1, ""), Status::Open)], &state, &put).unwrap();
+    check::<Old>(&stored, &Old::new(), &put).unwrap();
 }
 
 #[test]
-fn a_change_that_replaces_a_list_or_map_keeps_the_unknown_fields_of_its_elements_and_one_that_appends_gets_none()
- {
+fn only_a_rename_that_the_record_of_names_cannot_see_is_reported() {
     #[derive(Serialize, Deserialize)]
-    enum Edit<I> {
-        Set(u8, Vec<I>),
-        Append(u8, Vec<I>),
-        Stock { key: u8, items: BTreeMap<u8, I> },
+    #[serde(tag = "type")]
+    enum Payment {
+        Card {
+            #[serde(default)]
+            cents: u32,
+        },
     }
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    struct Cart<I> {
-        items: Vec<I>,
-        saved: Vec<I>,
-        stock: BTreeMap<u8, I>,
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        #[serde(default)]
+        email: String,
+        payment: Payment,
     }
-    type Carts<I> = BTreeMap<u8, Cart<I>>;
-    fn applied<I: Serialize + DeserializeOwned>(state: &[u8], change: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut carts: Carts<I> = decode(state)?;
-        match decode(change)? {
-            Edit::Set(key, items) => carts.get_mut(&key).unwrap().items = items,
-            Edit::Append(key, items) => carts.get_mut(&key).unwrap().items.extend(items),
-            Edit::Stock { key, items } => carts.get_mut(&key).unwrap().stock = items,
-        }
-        encode(&carts)
-    }
-    let types = Rewrites { state: rewrite::<Carts<OldItem>>, change: rewrite::<Edit<OldItem>> };
-    let cart = |note: &str| Cart {
-        items: vec![item("tea", 1, note), item("jam", 1, "sweet")],
-        saved: vec![item("tea", 1, "later")],
-        stock: [(7, item("oil", 1, note))].into(),
+    let check = |stored: Json| {
+        let stored = encode(&stored).unwrap();
+        let skips_fields =
+            |bytes: &[u8]| decode_reporting_skipped::<Order>(bytes).unwrap().has_skipped_fields;
+        check_no_rename(&stored, &rewrite::<Order>(&stored).unwrap(), rewrite::<Order>, skips_fields)
     };
-    // The state of a replica of the new version, and that of the old primary.
-    let mut new = encode(&Carts::from([(1, cart("green")), (2, cart("black"))])).unwrap();
-    let mut old = (types.state)(&new).unwrap();
-    let mut kept = KeptData::new(new.len(), Some(&new));
-    let mut commit = |edit: Edit<Item>| {
-        let change = (types.change)(&encode(&edit).unwrap()).unwrap();
-        let logged = kept.complete(&change, || Ok(old.clone()), || applied::<OldItem>(&old, &change), types);
-        let logged = logged.unwrap();
-        kept.record(&logged);
-        (old, new) = (applied::<OldItem>(&old, &logged).unwrap(), applied::<Item>(&new, &logged).unwrap());
-    };
-    for count in 2..4 {
-        commit(Edit::Set(1, vec![item("tea", count, ""), item("jam", 1, "")]));
-        commit(Edit::Set(2, vec![item("tea", count, "")]));
-    }
-    commit(Edit::Append(2, vec![item("tea", 9, "")]));
-    commit(Edit::Set(2, vec![item("tea", 3, ""), item("tea", 9, ""), item("rye", 1, "")]));
-    commit(Edit::Stock { key: 1, items: [(7, item("oil", 2, ""))].into() });
 
-    let mut expected = Carts::from([(1, cart("green")), (2, cart("black"))]);
-    let first = expected.get_mut(&1).unwrap();
-    (first.items[0], first.stock) = (item("tea", 3, "green"), [(7, item("oil", 2, "green"))].into());
-    expected.get_mut(&2).unwrap().items =
-        vec![item("tea", 3, "black"), item("tea", 9, ""), item("rye", 1, "")];
-    assert_eq!(decode::<Carts<Item>>(&new).unwrap(), expected);
-    assert_eq!(decode::<Carts<Item>>(&kept.merge(old, types).0).unwrap(), expected);
-}
-
-#[test]
-fn an_unknown_field_of_a_change_itself_is_reported() {
-    #[derive(Serialize)]
-    enum Later {
-        SetStatus { key: u8, status: Status, by: &'static str },
-    }
-    let mut replica = Replica::new(&[(1, order(1, "", Status::Open))].into());
-    replica.apply(&encode(&Later::SetStatus { key: 1, status: Status::Paid, by: "ann" }).unwrap());
-    let (_, doubt) = replica.1.merge(encode(&replica.0).unwrap(), TYPES);
-    assert!(doubt.unwrap().to_string().contains("a change has a field"));
+    let renamed = check(json!({ "passport": "X1", "payment": { "type": "Card", "sum": 100 } })).unwrap_err();
+    assert!(renamed.to_string().contains(r#"#[serde(rename = "sum")]"#), "{renamed}");
+    check(json!({ "passport": "X1", "payment": { "type": "Card", "cents": 100, "by": "ann" } })).unwrap();
+    check(json!({ "email": "", "payment": { "type": "Card", "sum": 0 } })).unwrap();
 }

@@ -70,6 +70,15 @@ pub struct Findings {
     pub failed: Vec<(String, String)>,
     /// Another reason why one of them makes no progress.
     pub obstacle: Option<String>,
+    /// Number of partitions whose rows another build has written, and this one has yet to compare. Version 0.2.0 can't read
+    /// this field, so it is 0 until the cluster's version is raised.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unchecked: u32,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// Compares the next part of an index with the states. A partition rebuilds a wrong index.
@@ -125,6 +134,7 @@ impl Findings {
             all.rows.extend_from_slice(&response.rows);
             all.count += response.count;
             all.unready += response.unready;
+            all.unchecked += response.unchecked;
             all.indexed += response.indexed;
             all.entities += response.entities;
             all.failed.extend(response.failed.iter().take(NAMED_MAX - all.failed.len()).cloned());

@@ -1,7 +1,7 @@
 //! The requests about messages that a partition's entity worker handles. Their ids are arbitrary, but must never
 //! change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +38,8 @@ pub const LIST_DELAYED: MessageId = MessageId(0x656e_7469_7479_0060);
 pub const DROP_DELAYED: MessageId = MessageId(0x656e_7469_7479_0061);
 /// A [`Search`]. The reply is a list of [`Listed`] effects without their bodies, each with `true` if it runs.
 pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
+/// An [`OwnersCursor`]. The reply is an [`OwnersPage`]. Version 0.2.0 responds that it doesn't know this request.
+pub const LIST_OWNERS: MessageId = MessageId(0x656e_7469_7479_00d0);
 /// The type of the dead letter that stands for a paused schedule. Its id is that of the run's failed attempts. In an inbox, it
 /// resumes the schedule with its own failed attempts, or after that run if it has none.
 pub const RESUME_SCHEDULE: MessageId = MessageId(0x656e_7469_7479_00c0);
@@ -167,6 +169,24 @@ pub struct Listed {
     /// The message. Its `cause` is the last error.
     #[serde(rename = "letter")]
     pub sent_message: Bytes,
+}
+
+/// A position in a pass over all messages of a partition. The default is the start.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct OwnersCursor {
+    /// Index into [`MessageLocation::COLLECTIONS`](super::MessageLocation::COLLECTIONS).
+    pub collection: u8,
+    /// Key of the last message that was read in that collection.
+    pub after: Option<Bytes>,
+}
+
+/// The entities to which some messages, effects and dead letters belong.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct OwnersPage {
+    /// The ids of those that this partition doesn't store. Each is deleted, or belongs to another partition.
+    pub absent: BTreeSet<String>,
+    /// `None` after the last page.
+    pub next: Option<OwnersCursor>,
 }
 
 /// An operator's command for one message.

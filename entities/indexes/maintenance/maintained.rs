@@ -35,6 +35,8 @@ pub(super) struct Maintained {
     pub(crate) sample: Sample,
     /// The progress of this primary's check. `None` if the check has finished, or the index is new.
     pub(crate) check: Option<CheckCursor>,
+    /// True if all rows are known to agree with this build. Until then, the check runs at the pace of a build.
+    pub(super) is_checked: bool,
     /// The entities at which the build has stopped.
     pub(crate) failed: Vec<(String, String)>,
     /// The error of the last round or sample.
@@ -71,6 +73,7 @@ impl Maintained {
     pub(crate) fn new(index: Index) -> Self {
         Self {
             earlier_differences: index.differences(),
+            is_checked: index.info().is_plain,
             index,
             sample: Sample::Due,
             check: Some(CheckCursor::START),
@@ -90,6 +93,7 @@ impl Maintained {
     pub(super) fn handle_deleted(&mut self) {
         self.sample = Sample::Passed;
         self.check = None;
+        self.is_checked = true;
         self.error = None;
         self.is_paused = false;
     }
@@ -159,7 +163,8 @@ impl Maintained {
 
     /// Waits for the node's turn, and does all of the next round that may wait.
     pub(super) fn prepare_round(&self, partition: &Partition, place: usize) -> BoxFuture<'static, Step> {
-        let turn = take_turn(partition, if self.is_unready { Purpose::Build } else { Purpose::Check });
+        let is_urgent = self.is_unready || !self.is_checked;
+        let turn = take_turn(partition, if is_urgent { Purpose::Build } else { Purpose::Check });
         let index = self.index.clone();
         let table = partition.records.table().clone();
         let check = self.compare(partition, Some(self.check.clone().unwrap_or(CheckCursor::START)));
@@ -187,12 +192,24 @@ impl Maintained {
                 self.failed.clear();
                 Err(reason)
             }
-            Round::Check(comparison) => self
-                .conclude(partition, comparison)
-                .map(|checked| self.check = checked.and_then(|it| it.next)),
+            Round::Check(comparison) => {
+                self.conclude(partition, comparison).map(|checked| self.continue_check(checked))
+            }
         };
         self.error = result.err();
         self.is_paused = self.error.is_some() || !self.failed.is_empty();
+    }
+
+    fn continue_check(&mut self, checked: Option<Checked>) {
+        match checked {
+            Some(Checked { wrong: None, next, .. }) => {
+                self.is_checked |= next.is_none();
+                self.check = next;
+            }
+            // The round is repeated, unless the rows are deleted first.
+            _ if !self.is_checked => {}
+            _ => self.check = None,
+        }
     }
 
     pub(crate) fn count(&mut self, is_unready: bool) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tumen_core::entities::indexes::{IndexProgress, STAMP, Stamp, UNSAMPLED};
+use tumen_core::entities::indexes::{CHECKS, Checks, IndexProgress, STAMP, Stamp, UNSAMPLED};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::reject_reason::runtime_rejection;
 use tumen_core::partitions::request::CallError;
@@ -69,6 +69,11 @@ pub(crate) fn open(
     rows.push(if all.is_empty() { Row::deletion(STAMP) } else { stamp.to_row() });
     rows.extend(removed.iter().map(|index| Row::deletion(&IndexProgress::key_of(*index))));
 
+    let inherited = previous.map(|previous| checked_by_own_build(partition, &previous)).unwrap_or_default();
+    all.iter_mut().for_each(|it| it.is_checked |= inherited.contains(&it.index.info().fingerprint));
+    let checked = all.iter().filter(|it| it.is_checked || begun.contains(&it.index.collection()));
+    rows.extend(checks_row(partition, checked));
+
     tracing::debug!(partition = %partition.slot.fence().partition, is_trusted, ?begun, ?removed, "indexes opened");
     log(partition, |entry| {
         entry.clear(removed.into_iter().chain(begun.iter().copied()))?;
@@ -76,6 +81,38 @@ pub(crate) fn open(
     })?;
     all.iter_mut().filter(|it| begun.contains(&it.index.collection())).for_each(Maintained::handle_deleted);
     Ok(())
+}
+
+/// Returns the indexes that the primary with this stamp had checked, if it ran the same build.
+fn checked_by_own_build(partition: &Partition, stamp: &Stamp) -> BTreeSet<u64> {
+    let row = partition.records.table().item(MARKS, CHECKS).ok().flatten();
+    match row.as_ref().and_then(Checks::decode) {
+        Some(Checks { epoch, build, indexes })
+            if epoch == stamp.epoch && build == partition.records.kinds().per_node.build =>
+        {
+            indexes
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Returns the row that lists these indexes as checked, if the cluster's version allows it.
+fn checks_row<'a>(partition: &Partition, checked: impl Iterator<Item = &'a Maintained>) -> Option<Row> {
+    if !partition.router.routing_table().knows_checks() {
+        return None;
+    }
+    let indexes: BTreeSet<u64> =
+        checked.map(|it| it.index.info()).filter(|it| !it.is_plain).map(|it| it.fingerprint).collect();
+    let build = partition.records.kinds().per_node.build;
+    // A row of an earlier epoch has no effect, so it needs no deletion.
+    (!indexes.is_empty()).then(|| Checks { epoch: partition.slot.fence().epoch, build, indexes }.to_row())
+}
+
+/// Logs which indexes are checked. If that fails, the next primary checks them again.
+pub(super) fn record_checks(partition: &Partition, all: &[Maintained]) {
+    if let Some(row) = checks_row(partition, all.iter().filter(|it| it.is_checked)) {
+        _ = log(partition, |entry| entry.write_items(ItemChanges::of(MARKS, [row]).into(), 0));
+    }
 }
 
 /// Returns whether a primary has changed an index without its sample, so that its rows may have two meanings.

@@ -4,7 +4,7 @@
 //! nats-server --jetstream --addr 127.0.0.1 &
 //! cd examples/nats && HTTP_ADDR=127.0.0.1:8101 cargo run
 //! nats pub orders.2 250                                             # an order of 250 cents
-//! curl -X POST http://127.0.0.1:8101/entities/subject/orders.2/totals
+//! curl --oauth2-bearer "$(tumen token)" -X POST http://127.0.0.1:8101/entities/subject/orders.2/totals
 //! tumen shards resize orders 4 --http http://127.0.0.1:8101         # each shard now reads three subjects
 //! ```
 //!

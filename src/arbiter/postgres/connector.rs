@@ -25,7 +25,7 @@ use tumen_actors::{clock, task};
 
 use super::settings::{DatabaseUrl, Server};
 use super::tls::{Authorities, Mode};
-use super::{Connection, certificate_error, describe};
+use super::{BEGIN, CHECK_PRIMARY, CHECK_WRITABLE, Connection, certificate_error, describe};
 
 pub(super) struct Connector {
     url: Arc<DatabaseUrl>,
@@ -174,7 +174,8 @@ async fn advance(url: Arc<DatabaseUrl>, target: Target) -> Result<Progress, Stri
     }
 
     let mode = if server.is_socket() { Mode::Disable } else { url.tls.mode };
-    let connection = negotiate(&mut config, &tls, mode, &url.tls.authorities).await?;
+    let connection = negotiate(&mut config, &tls, mode, &url.tls.authorities).await;
+    let connection = connection.map_err(|err| url.tls.explain(err))?;
     // With any other value the client has already asked more.
     if config.get_target_session_attrs() == TargetSessionAttrs::Any {
         let row = connection.first_row("SELECT pg_is_in_recovery()").await.map_err(|err| describe(&err))?;
@@ -228,5 +229,7 @@ async fn negotiate(
 
 async fn log_in(config: &Config, tls: &MakeRustlsConnect) -> Result<Connection, Error> {
     let (client, driver) = config.connect(tls.clone()).await?;
-    Ok(Connection { client, _driver: AbortOnDropHandle::new(task::spawn(driver)) })
+    let is_any_primary = config.get_target_session_attrs() == TargetSessionAttrs::Any;
+    let begin = format!("{BEGIN}; {}", if is_any_primary { CHECK_PRIMARY } else { CHECK_WRITABLE });
+    Ok(Connection { client, begin, _driver: AbortOnDropHandle::new(task::spawn(driver)) })
 }

@@ -11,6 +11,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::parameters::Parameters;
 use super::tls;
 use super::variables::Variables;
+use crate::address::Address;
 use crate::arbiter::error::{OpenError, UrlError};
 use crate::arbiter::url::read_line;
 
@@ -62,12 +63,15 @@ impl DatabaseUrl {
         home: Option<&Path>,
         variables: Variables,
     ) -> Result<Self, UrlError> {
-        let tls = tls::Settings::take(&mut parameters, home)?;
+        let mut tls = tls::Settings::take(&mut parameters, home)?;
         let servers = take_servers(&mut parameters, tls.mode);
         let password_file = parameters.take("password_file").map(PathBuf::from);
         // The parameter `service` explains a missing host, so it is rejected first.
         let config = client_config(parameters)?;
         let servers = servers?;
+        if !servers.iter().all(Server::is_local) {
+            tls.verify_by_default();
+        }
 
         // These parts are shown, also in the server's errors. After a wrong separator they include the next parameter.
         let hosts = servers.iter().map(|server| ("host", Some(&*server.host)));
@@ -103,6 +107,11 @@ impl DatabaseUrl {
 impl Server {
     pub(super) fn is_socket(&self) -> bool {
         self.host.starts_with('/')
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        let host = self.address.map_or_else(|| self.host.clone(), |address| address.to_string());
+        self.is_socket() || Address::new(host, self.port).is_loopback()
     }
 }
 

@@ -1,4 +1,5 @@
-//! The TLS parameters of a connection string. They mean what they mean to libpq, so that an application's URL works unchanged.
+//! The TLS parameters of a connection string. They mean what they mean to libpq, except that the default mode verifies a server
+//! beyond loopback.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +13,8 @@ use tumen_actors::transport::tls::{provider, read_certificates, read_key};
 use super::parameters::Parameters;
 use super::verifier::{Verifier, public_key};
 use crate::arbiter::error::{OpenError, UrlError};
+
+const MODES: &[&str] = &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
 
 /// `sslmode`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub(super) enum Authorities {
 #[derive(Clone)]
 pub(super) struct Settings {
     pub(super) mode: Mode,
+    /// True if no parameter or variable has set the mode.
+    is_default_mode: bool,
     pub(super) authorities: Authorities,
     /// `~/.postgresql/root.crl`, which libpq checks if it exists.
     revocations: Option<PathBuf>,
@@ -59,7 +64,8 @@ impl Settings {
                 _ => Authorities::None,
             },
         };
-        let mode = take_mode(parameters, &authorities)?;
+        let chosen = parameters.choose("sslmode", MODES)?;
+        let mode = read_mode(chosen, &authorities)?;
 
         let oldest =
             parameters.choose("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"])?;
@@ -73,6 +79,7 @@ impl Settings {
 
         let mut settings = Self {
             mode,
+            is_default_mode: chosen.is_none(),
             authorities,
             revocations: defaults.map(|folder| folder.join("root.crl")),
             identity: take_identity(parameters)?,
@@ -88,6 +95,27 @@ impl Settings {
             settings.identity = None;
         }
         Ok(settings)
+    }
+
+    /// Applies the default for a server on another machine. Whoever answers in its place could let two clusters run.
+    pub(super) fn verify_by_default(&mut self) {
+        if !self.is_default_mode {
+            return;
+        }
+        self.mode = Mode::VerifyFull;
+        if self.authorities == Authorities::None {
+            self.authorities = Authorities::System;
+        }
+    }
+
+    /// Adds to the error of a login that the default mode may be its cause.
+    pub(super) fn explain(&self, error: String) -> String {
+        if self.is_default_mode && self.mode == Mode::VerifyFull {
+            return format!(
+                "{error} (beyond loopback, the default is sslmode=verify-full; set sslrootcert, or another sslmode)"
+            );
+        }
+        error
     }
 
     pub(super) fn read(&self) -> Result<ClientConfig, OpenError> {
@@ -139,9 +167,8 @@ impl Settings {
     }
 }
 
-fn take_mode(parameters: &mut Parameters, authorities: &Authorities) -> Result<Mode, UrlError> {
-    let choices = &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
-    let mode = match parameters.choose("sslmode", choices)? {
+fn read_mode(chosen: Option<&str>, authorities: &Authorities) -> Result<Mode, UrlError> {
+    let mode = match chosen {
         None if *authorities != Authorities::System => Mode::Prefer,
         Some("disable") => Mode::Disable,
         Some("allow") => Mode::Allow,

@@ -78,7 +78,7 @@ fn a_previous_directory_with_data_stops_only_a_node_that_would_miss_it() {
     let starts = |text: &str, address| {
         let mut config = config(&format!("name = 'a'\nstate_dir = {:?}\n{text}", state.path()));
         config.locate_data(CHILDREN).unwrap();
-        config.check_previous_data_dir(address).is_ok()
+        config.check_records(address, config.state_dir.iter()).is_ok()
     };
     let same = "127.0.0.1:7101";
     let other = "127.0.0.1:7100";

@@ -70,13 +70,21 @@ pub struct Projected<E: EntityEvents> {
     /// redelivered change has the same position, so ignore a change unless its position is above the last one that you
     /// applied for the key. Positions are positive, and have gaps.
     ///
-    /// Positions exceed 2^53, beyond which JavaScript rounds numbers. In JSON, write them as strings.
+    /// Positions exceed 2^53, beyond which JavaScript rounds numbers. In JSON, write [`Self::position_text`] instead.
     pub position: i64,
     /// What has happened.
     pub change: Change<E>,
     /// `true` if the projection may never receive some events from before this change. That is the case for
     /// every [`Change::State`], and for the deletion of an entity for which the projection had to start over.
     pub follows_gap: bool,
+}
+
+impl<E: EntityEvents> Projected<E> {
+    /// Returns the position for JSON: a string of 19 digits, which no reader rounds. Leading zeros make these strings sort as
+    /// the positions do, so JavaScript can compare them with `<`.
+    pub fn position_text(&self) -> String {
+        format!("{:019}", self.position)
+    }
 }
 
 /// What has happened to an entity. If a later version of tumen adds a variant, only projections that opt in

@@ -23,7 +23,9 @@ use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::json_body::{self, Parser};
 use crate::http::requests::query;
-use crate::node::backup::one_entity::{Choice, EntityRestoreOutcome, OverdueSchedule, Request, Restored};
+use crate::node::backup::one_entity::{
+    Choice, EntityRestoreOutcome, OverdueChoice, OverdueSchedule, Request, Restored,
+};
 use crate::node::backup::restorer::Restorer;
 use crate::node::messages::client::parameters_of;
 
@@ -110,6 +112,13 @@ pub(crate) async fn restore_entity(
         Restored::NeedsChoice => {
             Err(ErrorResponse::new(StatusCode::CONFLICT, "messages_waiting", NEEDS_CHOICE))
         }
+        Restored::NeedsOverdueChoice(names) => {
+            let message = format!(
+                "these schedules are overdue, and would never run: {}; nothing changed; set run_overdue=true or skip_overdue=true",
+                names.join(", ")
+            );
+            Err(ErrorResponse::new(StatusCode::CONFLICT, "schedules_overdue", message))
+        }
     }
 }
 
@@ -140,10 +149,10 @@ fn read_upload(
         }
     }
 
-    let choice = match (query::flag(uri, "drop_messages")?, query::flag(uri, "keep_messages")?) {
-        (true, true) => return Err(invalid("drop_messages and keep_messages exclude each other")),
-        (true, false) => Some(Choice::Drop),
-        (false, true) => Some(Choice::Keep),
+    let overdue = match (query::flag(uri, "run_overdue")?, query::flag(uri, "skip_overdue")?) {
+        (true, true) => return Err(invalid("run_overdue and skip_overdue exclude each other")),
+        (true, false) => Some(OverdueChoice::Run),
+        (false, true) => Some(OverdueChoice::Skip),
         (false, false) => None,
     };
 
@@ -153,10 +162,22 @@ fn read_upload(
         keys,
         sent_messages: messages,
         is_check: query::flag(uri, "check")?,
-        choice,
-        runs_overdue: query::flag(uri, "run_overdue")?,
+        choice: read_choice(uri)?,
+        overdue,
         schedule_name,
     })
+}
+
+/// Reads what the operator wants for an entity's waiting messages.
+pub(crate) fn read_choice(uri: &Uri) -> Result<Option<Choice>, ErrorResponse> {
+    match (query::flag(uri, "drop_messages")?, query::flag(uri, "keep_messages")?) {
+        (true, true) => Err(ErrorResponse::bad_request(
+            "drop_messages and keep_messages exclude each other; nothing changed",
+        )),
+        (true, false) => Ok(Some(Choice::Drop)),
+        (false, true) => Ok(Some(Choice::Keep)),
+        (false, false) => Ok(None),
+    }
 }
 
 impl Report {

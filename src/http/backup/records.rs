@@ -208,7 +208,7 @@ impl Page {
             }
             // The whole configuration has at most 4 MiB.
             RecordScope::Config => {
-                for (key, value) in node.cluster_config().values("") {
+                for (key, value) in node.cluster_config().known_values("") {
                     page.push(&ValueRecord {
                         key: text(key.as_bytes()),
                         value: text(value.json().as_bytes()),
@@ -243,7 +243,7 @@ impl Page {
                         {
                             page.push(&child)?;
                         }
-                    } else if let Some(found) = node.lookup(name.as_bytes()) {
+                    } else if let Some(found) = node.known_holder(name.as_bytes()) {
                         let node = found.node.node.to_string();
                         page.push(&NameRecord {
                             name: text(name.as_bytes()),

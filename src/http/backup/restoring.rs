@@ -216,7 +216,7 @@ async fn restore_config(
         node.config_client().write(&key, ExpectedVersion::Anything, None).await?;
     }
 
-    let present = match node.cluster_config().value(&key) {
+    let present = match node.cluster_config().known_value(&key) {
         None => PresentValue::Nothing,
         Some(found) if found.json() == value => PresentValue::Same,
         Some(_) => PresentValue::Other,
@@ -348,7 +348,7 @@ async fn restore_child(
         Some(found) if is_same_child(&found.spec, &spec) && has_same_owner() => PresentValue::Same,
         Some(found) if is_declared && found.spec.kind == spec.kind && has_same_owner() => PresentValue::Same,
         Some(_) => PresentValue::Other,
-        None if node.lookup(name.as_bytes()).is_some() => PresentValue::Other,
+        None if node.known_holder(name.as_bytes()).is_some() => PresentValue::Other,
         None => PresentValue::Nothing,
     };
 

@@ -196,7 +196,7 @@ async fn start_child(
 ) -> Result<(StatusCode, Json<ChildResponse>), ErrorResponse> {
     let name = Name::new(&request.child.name).map_err(Error::from)?;
     let (spec, value) = spec(app, request)?;
-    let before = app.node.lookup(name.as_bytes());
+    let before = app.node.known_holder(name.as_bytes());
     let value = Bytes::from(value);
     let found = app.node.name_client().start(&name, spec.clone(), value.clone()).await?;
     let fence = found.map(|found| found.fence);
@@ -280,7 +280,7 @@ pub(crate) async fn relocate(
     uri: Uri,
 ) -> Result<(StatusCode, Json<shapes::Moving>), ErrorResponse> {
     let name = name_in_path(&uri)?;
-    let from = app.node.lookup(name.as_bytes()).map(|found| found.node.node.to_string());
+    let from = app.node.known_holder(name.as_bytes()).map(|found| found.node.node.to_string());
     app.node.admin().move_child(name.as_bytes()).await?;
     Ok((StatusCode::ACCEPTED, Json(shapes::Moving { name: text_of(name.as_bytes()), from })))
 }

@@ -84,7 +84,7 @@ pub(crate) async fn get(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let Some(found) = app.node.cluster_config().value(&key(&uri)?) else {
+    let Some(found) = app.node.cluster_config().known_value(&key(&uri)?) else {
         unavailability::check_configuration(app.node.runtime())?;
         return Err(kv::no_value());
     };
@@ -246,7 +246,7 @@ fn entries(app: &AppState, prefix: &str) -> error::Result<ExactEntries> {
     let values: Vec<_> = app
         .node
         .cluster_config()
-        .values(prefix)
+        .known_values(prefix)
         .into_iter()
         .map(|(key, value)| entry_shape(key, &value))
         .collect();

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use axum::extract::{Request, State};
-use axum::http::Uri;
+use axum::http::{HeaderValue, Uri};
 use axum::response::Response;
 use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::indexes::requests::{Findings, Wanted};
 use tumen_core::partitions::request::Reply;
 
 use crate::error::Error;
@@ -18,6 +19,7 @@ use crate::http::requests::handlers::get;
 use crate::http::requests::{json_body, query};
 use crate::http::security::audience::Audience;
 use crate::http::security::guard::AdmittedByHook;
+use crate::http::server::caveats::CAVEAT;
 use crate::http::workers::calls::{json_response, segment};
 use crate::index::{Cursor, EncodedQuery, Found, JsonLookup, Lookup, PAGE_LEN_DEFAULT, Replies};
 use crate::json::JsonRoute;
@@ -60,13 +62,22 @@ pub(crate) async fn verify(State(app): State<AppState>) -> Result<Json<Value>, E
 async fn page(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
     let page = lookup.await?;
-    Ok(json_response(json!(page).to_string().into()))
+    Ok(respond(json!(page).to_string(), page.is_checked))
 }
 
 async fn count(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
-    let count = lookup.count().await?;
-    Ok(json_response(json!({ "count": count }).to_string().into()))
+    let Findings { count, unchecked, .. } = lookup.request.send(Wanted::Count).await?;
+    let is_checked = unchecked == 0;
+    Ok(respond(json!({ "count": count, "is_checked": is_checked }).to_string(), is_checked))
+}
+
+fn respond(json: String, is_checked: bool) -> Response {
+    let mut response = json_response(json.into());
+    if !is_checked {
+        response.headers_mut().insert(CAVEAT, HeaderValue::from_static("index_unchecked"));
+    }
+    response
 }
 
 async fn page_with_replies(
@@ -89,14 +100,18 @@ async fn page_with_replies(
     }
 
     // These errors name no entity, and `tumen status` doesn't show them.
-    let Replies { rows, next } = lookup.request.ask_all(found, &query).await?;
+    let Replies { rows, next, is_checked } = lookup.request.ask_all(found, &query).await?;
     let mut results = Vec::new();
     for (row, reply) in rows {
         let Found { key, value } = lookup.read(&row)?;
         results.push(format!(r#"{{"key":{},"value":{value},{}}}"#, json!(key), reply_field(route, reply)));
     }
-    let page = format!(r#"{{"found":[{}],"next":{},"refused":{rejected}}}"#, results.join(","), json!(next));
-    Ok(json_response(page.into()))
+    let page = format!(
+        r#"{{"found":[{}],"next":{},"is_checked":{is_checked},"refused":{rejected}}}"#,
+        results.join(","),
+        json!(next)
+    );
+    Ok(respond(page, is_checked))
 }
 
 fn lookup(node: &Node, uri: &Uri) -> Result<Lookup<Value>, ErrorResponse> {

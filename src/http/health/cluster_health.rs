@@ -5,6 +5,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use tumen_core::GroupId;
+use tumen_core::cluster::backup::restore::Note;
 use tumen_core::cluster::health::{About, Assessment, NodeHealth, PartitionHealth, Status};
 use tumen_core::cluster::membership::local_view::LocalView;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -27,7 +28,24 @@ pub(crate) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
         // This reason comes first, because it is the most urgent one.
         shape.reasons.insert(0, reason);
     }
+    if app.node.restores().note(Note::WorkHeld).is_some() {
+        shape.reasons.push(work_held());
+    }
     Json(shape)
+}
+
+/// A pause is no fault, so it leaves the status as it is. But a restored cluster must not look as if it were in service.
+fn work_held() -> shapes::HealthReason {
+    let message = "schedules, timers, tasks and effects are held until `tumen effects release`; calls, sent messages and children \
+        still run";
+    shapes::HealthReason {
+        code: "effects_held".into(),
+        status: Status::Healthy,
+        message: message.into(),
+        node: None,
+        partition: None,
+        numbers: std::collections::BTreeMap::new(),
+    }
 }
 
 pub(crate) async fn views(State(app): State<AppState>) -> Json<shapes::NodeViews> {

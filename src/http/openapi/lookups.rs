@@ -28,7 +28,7 @@ pub(super) fn add(paths: &mut Paths, kind: &str, index: &IndexInfo, queries: &[&
         };
 
     insert("", format!("Find {words}"), PAGING, None, page(found(index), ""));
-    insert("/count", format!("Count {words}"), BOUNDS, None, object("count:integer!"));
+    insert("/count", format!("Count {words}"), BOUNDS, None, object("count:integer! is_checked:boolean!"));
     for route in queries {
         let [request, reply] = route.schemas();
         let mut found = found(index);
@@ -68,7 +68,7 @@ fn none_parameter(parts: &[PartType]) -> Option<Value> {
 }
 
 fn page(found: Value, further_fields: &str) -> Value {
-    let mut page = object(&format!("found:array! next! {further_fields}"));
+    let mut page = object(&format!("found:array! next! is_checked:boolean! {further_fields}"));
     page["properties"]["found"]["items"] = found;
     page["properties"]["next"] = json!({ "type": ["string", "null"] });
     page

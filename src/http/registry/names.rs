@@ -33,7 +33,7 @@ pub(crate) async fn list(
     }
     let (prefix, limit) = list_query(&uri)?;
     let mut names: Vec<_> =
-        app.node.registered(&prefix, limit + 1).into_iter().map(registration_shape).collect();
+        app.node.known_holders(&prefix, limit + 1).into_iter().map(registration_shape).collect();
     if names.is_empty() {
         unavailability::check_all_names(app.node.runtime())?;
     }
@@ -80,7 +80,7 @@ pub(crate) async fn show(
     uri: Uri,
 ) -> Result<Json<shapes::Registered>, ErrorResponse> {
     let name = name_in_path(&uri)?;
-    if let Some(found) = app.node.lookup(name.as_bytes()) {
+    if let Some(found) = app.node.known_holder(name.as_bytes()) {
         return Ok(Json(registration_shape(found)));
     }
 

@@ -1,20 +1,19 @@
 //! Decides whether a request may reach one of tumen's routes.
 //!
 //! # Problem
-//! A developer wants to use a new node without any setup. But not all that comes from the node's machine is its user's wish.
-//! The machine may have other users, a browser lets any web page send requests to `http://127.0.0.1`, and a proxy or a sidecar
-//! makes the whole network look local. A node with an authorize hook serves strangers on purpose.
+//! Not all that comes from the node's machine is its user's wish. The machine may have other users, a browser lets any web page
+//! send requests to `http://127.0.0.1`, and a proxy or a sidecar makes the whole network look local. So a node without a
+//! configured token generates one. A node with an authorize hook serves strangers on purpose.
 //!
 //! # Example
 //! A request arrives from 127.0.0.1, at the node's own port:
 //!
 //! | Configured | The request | Result |
 //! |---|---|---|
-//! | nothing | `DELETE /kv/a` | admitted, because the program has declared `.kv()` |
-//! | nothing | the same, with `Origin: http://other.example` | 403 `foreign`: a page of another site has sent it |
-//! | nothing | the same, with `Host: other.example` | 403 `foreign`: someone has pointed that name to this machine |
-//! | nothing | `GET /state` | 401, unless it has the generated token |
-//! | a hook | `DELETE /kv/a` | 401, unless it has the generated token: the machine's proxy forwards everybody |
+//! | nothing, or a hook | `DELETE /kv/a` | 401, unless it has the generated token |
+//! | `http_open` | the same | admitted |
+//! | `http_open` | the same, with `Origin: http://other.example` | 403 `foreign`: a page of another site has sent it |
+//! | `http_open` | the same, with `Host: other.example` | 403 `foreign`: someone has pointed that name to this machine |
 //! | tokens | `DELETE /kv/a` without one | 401, wherever it comes from |
 //! | tokens | the same, with that of the role `read` | 403 `wrong_role` |
 //!
@@ -25,8 +24,7 @@
 //!
 //! 1. the middleware of the application's own server;
 //! 2. its token;
-//! 3. the route, if no token is configured, the request certainly comes from a program on this machine, and the route
-//!    [is open to those](is_open_on_loopback). With `http_open`, all routes are.
+//! 3. `http_open`, if neither a token nor a hook is configured, and the request certainly comes from a program on this machine.
 //!
 //! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each rejection is logged,
 //! within a limit.
@@ -61,7 +59,7 @@ pub(crate) use self::socket_login::SocketLogin;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
 use super::audience::Audience;
 use super::audit_layer::{self, ClientIdentity, Encrypted};
-use super::role::{MayChange, is_open_on_loopback, required_roles};
+use super::role::{MayChange, required_roles};
 use crate::audit;
 use crate::http::HttpOptions;
 use crate::http::health::console::files::console_file;
@@ -254,6 +252,9 @@ impl Guard {
         if self.has_hook {
             return Err(self.needs_token("a node with an authorize hook"));
         }
+        if !self.secrets.is_open() {
+            return Err(self.needs_token("this node"));
+        }
         if self.port == (Port::Application { is_deployed: true }) {
             return Err(self.needs_token("a node that other machines can join"));
         }
@@ -266,13 +267,7 @@ impl Guard {
             let reason = "without an HTTP token, a node accepts only requests for localhost or an IP address, and none from other web pages";
             return Err(forbidden("foreign", reason));
         }
-        if self.secrets.is_open() {
-            return Ok((Role::Operate, ClientIdentity::Local));
-        }
-        if is_open_on_loopback(request.method(), request.uri().path()) {
-            return Ok((Role::Write, ClientIdentity::Anybody));
-        }
-        Err(self.needs_token("this node"))
+        Ok((Role::Operate, ClientIdentity::Local))
     }
 
     /// Returns the rejection of a node without a configured token. It doesn't name the user's home, because a stranger may read it.
@@ -284,8 +279,8 @@ impl Guard {
             return forbidden("forbidden", &reason);
         }
         let reason = format!(
-            "{reason}; send the header Authorization: Bearer TOKEN, with the contents of ~/.local/state/tumen/token of the \
-             node's user, or of $XDG_STATE_HOME/tumen/token if that variable is set"
+            "{reason}; send the header Authorization: Bearer TOKEN; to get the generated token, run `tumen token` as the \
+             node's user and with its TUMEN_STATE_DIR, or read ~/.local/state/tumen/token"
         );
         ErrorResponse::new(StatusCode::UNAUTHORIZED, "unauthorized", reason)
     }

@@ -32,26 +32,6 @@ pub(crate) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -
     }
 }
 
-/// Returns whether a node without a configured token serves this request to anybody on its machine: what the program has
-/// declared, and what shows no stored data. A new route is closed unless it is listed here.
-pub(crate) fn is_open_on_loopback(method: &Method, path: &str) -> bool {
-    let is_get = matches!(*method, Method::GET | Method::HEAD);
-    match segments(path) {
-        [Some("kv"), ..] => true,
-        [Some("entities"), _, _, Some(_), None | Some("if-exists")]
-        | [Some("workers" | "children"), _, _, Some(_), None]
-            if method == Method::POST =>
-        {
-            true
-        }
-        [Some("metrics" | "openapi.json"), None, ..]
-        | [Some("partitions"), None | Some("key" | "stats"), None, ..]
-        | [Some("entities"), _, _, Some("events"), None]
-        | [Some("indexes"), _, Some(_), ..] => is_get,
-        _ => false,
-    }
-}
-
 fn is_query(uri: &Uri, root: &str, routes: &[JsonRoute]) -> bool {
     let (Ok(kind), Ok(name)) = (borrow_segment(uri, 1), borrow_segment(uri, 3)) else { return false };
     routes

@@ -12,7 +12,7 @@ use crate::http::security::role::segments;
 use crate::node::Node;
 use crate::node::membership::unavailability;
 
-const CAVEAT: HeaderName = HeaderName::from_static("x-tumen-caveat");
+pub(crate) const CAVEAT: HeaderName = HeaderName::from_static("x-tumen-caveat");
 
 /// Middleware for admitted requests. Writes need no mark, because they fail on such a node.
 pub(crate) async fn mark(State(node): State<Node>, request: Request, next: Next) -> Response {

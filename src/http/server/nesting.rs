@@ -11,15 +11,14 @@ impl Node {
     /// Returns tumen's routes and its dashboard under `prefix`, so that you can add them to your own axum
     /// server. The node then doesn't need an HTTP port of its own.
     ///
-    /// The routes check the node's tokens. If none is configured, your `#[http]` methods and the other
-    /// [open routes](crate::config::Config::http_token) respond without one, but only while the
-    /// cluster port is on a loopback address, and only to clients on this machine that connect directly. They
-    /// recognise such clients by [`ConnectInfo`](axum::extract::ConnectInfo).
+    /// The routes check the node's [tokens](crate::config::Config::http_token). With `http_open` they respond without one,
+    /// but only while the cluster port is on a loopback address, and only to clients on this machine that connect directly.
+    /// They recognise such clients by [`ConnectInfo`](axum::extract::ConnectInfo).
     ///
     /// A request needs no token if your middleware has added a [`Role`](crate::http::Role) to it as an
     /// extension. Your server is responsible for TLS and for connection limits.
     ///
-    /// **Don't put a plain TCP proxy in front of a server without tokens**, because all its clients look local. tumen
+    /// **Don't put a plain TCP proxy in front of a node with `http_open`**, because all its clients look local. tumen
     /// can't see the calls that your server's own routes make, so there `Error::rejected` declares that nothing changed.
     /// Return `Error::failed` after a change.
     ///

@@ -16,7 +16,6 @@ use crate::config::{Address, Value};
 use crate::error::{Error, Result};
 use crate::node::handle::Node;
 use crate::node::membership::cluster_client::unexpected_response;
-use crate::node::membership::unavailability::{check_all_names, check_configuration};
 
 /// Maximum time for the leader to commit a request.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
@@ -51,28 +50,6 @@ impl Node {
     #[doc(alias = "HealthMonitor")]
     pub fn health(&self) -> Arc<Assessment> {
         self.cluster().last_health().0
-    }
-
-    /// Returns this node if it has received the cluster's names, children, metadata and configuration.
-    ///
-    /// Local reads that return no `Result`, such as [`Node::lookup`] and [`Node::which_children`], only see what the
-    /// node has received so far. Call this method first if you rely on an empty result meaning that the cluster has no
-    /// such entry.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # async fn f(node: Node) -> Result<()> {
-    /// let is_free = node.informed()?.lookup("carts/7").is_none();
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// The node has not joined, has no lease or is still receiving the data, or a name directory (a shard of the
-    /// registry) is lost. It is safe to retry.
-    pub fn informed(&self) -> Result<&Self> {
-        check_all_names(self.runtime())?;
-        check_configuration(self.runtime())?;
-        Ok(self)
     }
 }
 

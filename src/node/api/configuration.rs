@@ -73,7 +73,7 @@ impl Node {
     /// # Errors
     /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. If this node has no
     /// value for the key and can't tell whether one exists, the method returns the same error as
-    /// [`Node::informed`].
+    /// [`Node::lookup`].
     pub fn get_meta<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>> {
         let key = Name::new(key)?;
         let meta = self.names().meta(&key);
@@ -170,13 +170,31 @@ impl ClusterConfig<'_> {
         }
     }
 
-    /// Returns the stored value of a key with the version of its last change. See [`Node::informed`].
-    pub fn value(self, key: &str) -> Option<ConfigValue> {
+    /// Returns the stored value of a key with the version of its last change.
+    ///
+    /// # Errors
+    /// This node has no value for the key, and can't tell whether one exists. See [`Self::get`].
+    pub fn value(self, key: &str) -> Result<Option<ConfigValue>> {
+        match self.known_value(key) {
+            Some(value) => Ok(Some(value)),
+            None => unavailability::check_configuration(self.node.runtime()).map(|()| None),
+        }
+    }
+
+    /// Returns all keys with this prefix and their values, ordered by the bytes of the keys.
+    ///
+    /// # Errors
+    /// This node may be missing values, because it hasn't joined yet or can't reach a majority.
+    pub fn values(self, prefix: &str) -> Result<Vec<(String, ConfigValue)>> {
+        unavailability::check_configuration(self.node.runtime())?;
+        Ok(self.known_values(prefix))
+    }
+
+    pub(crate) fn known_value(self, key: &str) -> Option<ConfigValue> {
         self.node.runtime().configuration().get(key).map(ConfigValue)
     }
 
-    /// Returns all keys with this prefix and their values, ordered by the bytes of the keys. See [`Node::informed`].
-    pub fn values(self, prefix: &str) -> Vec<(String, ConfigValue)> {
+    pub(crate) fn known_values(self, prefix: &str) -> Vec<(String, ConfigValue)> {
         let view = self.node.runtime().configuration().view();
         let all = view.configuration().of_users(prefix);
         all.map(|(key, entry)| (key.as_str().to_owned(), ConfigValue(entry.clone()))).collect()

@@ -162,7 +162,7 @@ fn to_event(node: &Node, change: &DirectoryEvent) -> NameEvent {
             NameEvent::Registered { name: name.clone(), fence: *claim_number, node, actor }
         }
         DirectoryEvent::Updated { name, claim_number } => {
-            let value = node.lookup(name.as_bytes()).map(|Registration { value, .. }| value);
+            let value = node.known_holder(name.as_bytes()).map(|Registration { value, .. }| value);
             NameEvent::Updated { name: name.clone(), fence: *claim_number, value }
         }
         DirectoryEvent::Unregistered {

@@ -14,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::node::children::child_states::{self, ChildState};
 use crate::node::children::name_client::{Registration, registration};
 use crate::node::handle::Node;
+use crate::node::membership::unavailability;
 use crate::node::membership::unavailability::Explained;
 
 /// Number of children in the cluster.
@@ -30,26 +31,49 @@ pub struct ChildCounts {
 impl Node {
     /// Returns the actor that currently holds a name, or `None` if there is none or the name is invalid. This is a
     /// local read. It shows changes by this node immediately, and changes by other nodes a moment later. It does not
-    /// return actors on nodes that are no longer members. After [`Node::informed`] has succeeded, `None` means that no
-    /// actor in the cluster holds the name.
+    /// return actors on nodes that are no longer members.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f(node: Node) -> Result<()> {
-    /// let has_holder = node.informed()?.lookup("carts/7").is_some();
+    /// let has_holder = node.lookup("carts/7")?.is_some();
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// This node knows no holder, and can't tell whether there is one: it has not joined, has no lease or is still
+    /// receiving the names, or the name's directory (a shard of the registry) is lost. It is safe to retry.
     #[doc(alias("Horde.Registry", "Registry", "Receptionist", "grain directory"))]
-    pub fn lookup(&self, name: impl AsRef<[u8]>) -> Option<Registration> {
-        self.names().table().lookup_with(name.as_ref(), |name, found| registration(name.clone(), found))
+    pub fn lookup(&self, name: impl AsRef<[u8]>) -> Result<Option<Registration>> {
+        let found = self.known_holder(name.as_ref());
+        if found.is_none()
+            && let Ok(name) = Name::new(name)
+        {
+            unavailability::check_name(self.runtime(), &name)?;
+        }
+        Ok(found)
+    }
+
+    /// As [`Self::lookup`], whatever this node may have missed.
+    pub(crate) fn known_holder(&self, name: &[u8]) -> Option<Registration> {
+        self.names().table().lookup_with(name, |name, found| registration(name.clone(), found))
     }
 
     /// Returns at most `limit` registered names with this prefix, ordered by name. Only names that an actor
-    /// currently holds are included. This is a local read: see [`Node::informed`].
-    pub fn registered(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<Registration> {
+    /// currently holds are included. This is a local read.
+    ///
+    /// # Errors
+    /// This node may be missing names, for the reasons that [`Node::lookup`] lists.
+    pub fn registered(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Result<Vec<Registration>> {
+        unavailability::check_all_names(self.runtime())?;
+        Ok(self.known_holders(prefix.as_ref(), limit))
+    }
+
+    /// As [`Self::registered`], whatever this node may have missed.
+    pub(crate) fn known_holders(&self, prefix: &[u8], limit: usize) -> Vec<Registration> {
         let has_holder = |_: &Name, standing: &NameEntry| standing.holder_node().is_some();
-        let found = self.names().table().select(prefix.as_ref(), limit, has_holder);
-        found.into_iter().filter_map(|(name, _)| self.lookup(name.as_bytes())).collect()
+        let found = self.names().table().select(prefix, limit, has_holder);
+        found.into_iter().filter_map(|(name, _)| self.known_holder(name.as_bytes())).collect()
     }
 
     /// Waits until every member of the cluster sees the state that this name currently has on this node. The method

@@ -32,7 +32,8 @@ const HELD_FOR_CALLS: u32 = 3;
 /// Number of letters that one log entry drops.
 const DROPPED_AT_ONCE: usize = 1024;
 
-/// An entity as a backup has it, and the operator's options.
+/// An entity as a backup has it, and the operator's options. A deletion is the restore of a [record](EntityRecord::deletion) that
+/// has nothing, so all messages of the entity count as rolled back.
 pub(crate) struct Request {
     pub(crate) record: EntityRecord,
     pub(crate) items: Vec<Bytes>,
@@ -42,7 +43,8 @@ pub(crate) struct Request {
     pub(crate) is_check: bool,
     /// `None`: the restore changes nothing if rolled-back messages may be waiting.
     pub(crate) choice: Option<Choice>,
-    pub(crate) runs_overdue: bool,
+    /// `None`: the restore changes nothing if an overdue schedule would never run.
+    pub(crate) overdue: Option<OverdueChoice>,
     /// Returns the application's name of a stored reminder.
     pub(crate) schedule_name: fn(&str) -> &str,
 }
@@ -54,12 +56,32 @@ pub(crate) enum Choice {
     Keep,
 }
 
+/// What the operator wants for the overdue schedules.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OverdueChoice {
+    Run,
+    Skip,
+}
+
 /// How a restore has ended.
 pub(crate) enum Restored {
     /// The entity is restored, or the check is complete.
     Done(EntityRestoreOutcome),
     /// Nothing changed, because the request has no [`Choice`].
     NeedsChoice,
+    /// Nothing changed, because the request has no [`OverdueChoice`] for the schedules with these names.
+    NeedsOverdueChoice(Vec<String>),
+}
+
+impl Request {
+    /// Returns whether a message is delayed or dead, and would outlive the entity that this request deletes. One that is
+    /// addressed to the entity would create it again.
+    pub(crate) fn strands(&self, message: &Found) -> bool {
+        let is_parked = matches!(message.location, MessageLocation::Delayed(_) | MessageLocation::Dead);
+        let is_dropped = matches!(message.fate, Fate::Dropped | Fate::DroppedAfterAttempt);
+        let is_own = [&*message.sender, &message.receiver].contains(&self.record.id());
+        self.record.is_deletion() && is_parked && is_own && !is_dropped
+    }
 }
 
 pub(crate) struct EntityRestoreOutcome {
@@ -100,7 +122,7 @@ impl Restorer {
             }
             match outcome {
                 // The primary that has lost the hold may have replaced the entity first.
-                Ok(Some(Restored::NeedsChoice)) if attempt > 0 => break,
+                Ok(Some(Restored::NeedsChoice | Restored::NeedsOverdueChoice(_))) if attempt > 0 => break,
                 Err(err) if attempt > 0 => return Err(after_write(err)),
                 Ok(Some(outcome)) => return Ok(outcome),
                 Ok(None) => {}
@@ -140,10 +162,16 @@ impl Restorer {
             let Some(returned) = self.ask(own, Step::Search).await? else { return Ok(None) };
             let is_partial = returned.is_truncated || !unanswered.is_empty();
             listings.push((own.index, returned));
-            if is_partial || merge(&listings).iter().any(|message| message.fate.needs_choice()) {
+            if is_partial || merge(&listings).iter().any(|it| it.fate.needs_choice() || request.strands(it)) {
                 return Ok(Some(Restored::NeedsChoice));
             }
             listings.pop();
+        }
+
+        let lost = schedules.iter().filter(|it| matches!(it.fate, ScheduleFate::NeverRuns));
+        let lost: Vec<String> = lost.map(|it| it.name.clone()).collect();
+        if request.overdue.is_none() && !request.is_check && !lost.is_empty() {
+            return Ok(Some(Restored::NeedsOverdueChoice(lost)));
         }
 
         let replace = Step::Replace { hold: Some(token), parts, keys: request.keys.clone() };
@@ -169,8 +197,17 @@ impl Restorer {
     /// Returns the parts that replace the entity, and what becomes of the overdue schedules in them.
     fn plan_parts(&self, request: &Request, present: &Reminders) -> (Vec<Bytes>, Vec<OverdueSchedule>) {
         let schedule_name = request.schedule_name;
-        let mut reminders = request.record.reminders();
         let now = self.partitions.runtime().lease_guard().clock().unix();
+        if request.record.is_deletion() {
+            let overdue = present.iter().filter(|it| it.due <= now).map(|it| OverdueSchedule {
+                name: schedule_name(&it.name).to_owned(),
+                fate: ScheduleFate::NeverRuns,
+            });
+            return (vec![Bytes::from_owner(request.record.clone())], overdue.collect());
+        }
+
+        let runs_overdue = request.overdue == Some(OverdueChoice::Run);
+        let mut reminders = request.record.reminders();
         // The dead letter of a paused schedule isn't restored, so nobody could resume it.
         reminders.resume_all(Calendar { now, read_cron });
         let unskipped = reminders.clone();
@@ -181,7 +218,7 @@ impl Restorer {
             let name = schedule_name(&stored);
             let kept = present.iter().find(|it| schedule_name(&it.name) == name);
             let fate = match kept {
-                _ if request.runs_overdue => ScheduleFate::RunsAgain,
+                _ if runs_overdue => ScheduleFate::RunsAgain,
                 Some(kept) if !reminders.get(&stored).is_some_and(|own| own.has_times_of(kept)) => {
                     reminders.take(&stored);
                     reminders.insert(kept.clone());
@@ -195,8 +232,7 @@ impl Restorer {
             schedules.push(OverdueSchedule { name: name.to_owned(), fate });
         }
 
-        let record =
-            request.record.with_reminders(if request.runs_overdue { &unskipped } else { &reminders });
+        let record = request.record.with_reminders(if runs_overdue { &unskipped } else { &reminders });
         let mut parts = [vec![Bytes::from_owner(record.clone())], request.items.clone()].concat();
         if let Some(collection) = origin::collection_of(&record)
             && !origins.is_empty()

@@ -10,9 +10,11 @@ use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
+use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::deploys::programs::PartitionKind;
-use tumen_core::encoding::Encoding;
-use tumen_core::entities::requests::{COUNT, GET, Page, RESTORE, SCAN, Scan};
+use tumen_core::encoding::{self, Encoding};
+use tumen_core::entities::handlers::condition::Condition;
+use tumen_core::entities::requests::{CALL, COUNT, Envelope, GET, Page, RESTORE, REWRITE, SCAN, Scan};
 use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, WORKER_KIND, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
@@ -22,9 +24,11 @@ use tumen_entities::EntityKinds;
 use tumen_entities::ReadStateError;
 
 use crate::collections::entity_copy::EntityCopy;
+use crate::entity::rewrite::RewritePage;
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::backup::entity_export::{EntityCopies, read_record};
+use crate::node::deploys::rewrites::Unknown;
 use crate::node::membership::unavailability::Explained;
 use crate::node::workers::partition_client::PartitionClient;
 
@@ -34,6 +38,8 @@ const CONCURRENCY: usize = 64;
 const PAGE_LEN: usize = 256 << 10;
 /// Number of entities that one log entry deletes.
 const DELETED_AT_ONCE: usize = 256;
+/// Number of failed entities at which a rewrite stops.
+const FAILURES_MAX: usize = 1000;
 
 /// The part of a node that knows its kinds of entities, and reads their records. Cheap to clone.
 #[derive(Clone)]
@@ -149,6 +155,67 @@ impl EntityClient {
                 "some entities of {kind} may be deleted, but not all ({reason}); repeat the deletion"
             ))
         })
+    }
+
+    /// Writes all entities of a kind again, and returns their number. An entity that fails doesn't stop the others.
+    pub(crate) async fn rewrite_all(&self, kind: &str, unknown: Unknown) -> Result<u64> {
+        let prefix = format!("{kind}/");
+        let scan = Scan { prefix, after: String::new(), len_max: PAGE_LEN as u32, with_records: false };
+        let scans: Vec<_> = self
+            .entity_partitions(kind)?
+            .into_iter()
+            .map(|id| self.scan_entities(id, scan.clone()))
+            .collect();
+        let rewrites = stream::iter(scans).flatten().map(|id| self.rewrite_one(id, unknown));
+        let mut rewrites = rewrites.buffer_unordered(CONCURRENCY).boxed();
+
+        let mut count = 0;
+        let mut failures = Vec::new();
+        while failures.len() < FAILURES_MAX
+            && let Some(rewritten) = rewrites.next().await
+        {
+            match rewritten {
+                Ok(()) => count += 1,
+                Err(reason) => failures.push(reason),
+            }
+        }
+        match failures.first() {
+            None => Ok(count),
+            Some(first) => Err(Error::failed(format!(
+                "{count} entities of {kind} were rewritten, but at least {} were not; repeat the rewrite once this is \
+                 fixed: {first}",
+                failures.len()
+            ))),
+        }
+    }
+
+    fn rewrite_one(&self, id: Result<Bytes>, unknown: Unknown) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let id = id.map_err(|err| err.to_string())?;
+            let id = String::from_utf8_lossy(&id);
+            let (kind, key) = split_id(&id).ok_or_else(|| format!("{id:?} is no id"))?;
+            match self.rewrite_pages(kind, key, unknown).await {
+                Ok(()) | Err(Error::NoSuchEntity) => Ok(()),
+                Err(reason) => Err(format!("{id:?}: {reason}")),
+            }
+        })
+    }
+
+    async fn rewrite_pages(&self, kind: &str, key: &str, unknown: Unknown) -> Result<()> {
+        let mut request = RewritePage { unknown, after: None };
+        loop {
+            let mut body = Vec::new();
+            Envelope::begin(kind, key, REWRITE, &mut body);
+            Condition::IfExists.write(&mut body);
+            encoding::encode_into(&request, &mut body).map_err(Error::runtime_rejection)?;
+
+            let options = CallOptions { idempotent: true, ..self.partitions.call_options() };
+            let reply = self.partitions.call_encoded(key.as_bytes(), CALL, body.into(), options).await?;
+            request.after = encoding::decode(&reply).map_err(Error::failed)?;
+            if request.after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     pub(crate) fn count_entities<'a>(&'a self, kind: &'a str, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {

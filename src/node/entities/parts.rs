@@ -12,6 +12,7 @@ use super::waiting_queries::WaitingQueries;
 use crate::entity_kinds::OwnKinds;
 use crate::error::Result;
 use crate::node::backup::entity_export::EntityCopies;
+use crate::node::deploys::rewrites::Unknown;
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::messages::client::MessageClient;
 use crate::node::workers::message_names::MessageSender;
@@ -50,5 +51,10 @@ impl EntityParts {
     /// Deletes all entities of a kind that no member declares.
     pub(crate) async fn delete_undeclared(&self, kind: &str) -> Result<()> {
         self.client.delete_undeclared(kind).await
+    }
+
+    /// Writes all entities of a kind again, and returns their number.
+    pub(crate) async fn rewrite(&self, kind: &str, unknown: Unknown) -> Result<u64> {
+        self.client.rewrite_all(kind, unknown).await
     }
 }

@@ -19,8 +19,9 @@ use tumen_core::cluster::backup::restore::Confirm;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::erasure::{ERASE, Erase, Erased};
-use tumen_core::{ConfigVersion, PartitionId};
+use tumen_core::{ConfigVersion, GroupId, PartitionId};
 
+use super::leftovers::deleted_owners;
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
 #[cfg(feature = "http")]
@@ -153,8 +154,21 @@ impl Purges {
 
         let starts = partitions.iter().map(|partition| (*partition, LogPosition::ZERO)).collect();
         let ends = self.erase_all(starts, has_all_keys, &mut report).await;
+        let deleted = self.find_deleted_owners(partitions, &mut report).await;
         // A call in flight may still need its stored reply.
         tokio::time::sleep(self.partitions.call_options().within).await;
+
+        // Later deletions don't count, or an application that keeps deleting could never be purged. This comes before the ends
+        // of the logs are read, so the files lose every message that has finished by now.
+        if !deleted.is_empty() {
+            let remaining = self.find_deleted_owners(partitions, &mut report).await;
+            report.left.extend(remaining.intersection(&deleted).map(|id| {
+                format!(
+                    "messages, effects or dead letters of the deleted entity {id:?}; let them finish, or drop them with `tumen \
+                     entity delete KIND KEY --force --drop-messages`"
+                )
+            }));
+        }
         let ends = self.erase_all(ends, has_all_keys, &mut report).await;
         report.left.extend(replication.purge_files(&ends).await);
 
@@ -163,6 +177,26 @@ impl Purges {
             report.left.push(format!("{further} further places"));
         }
         report
+    }
+
+    /// Returns the deleted entities that have messages in these partitions, and reports the partitions that can't tell.
+    async fn find_deleted_owners(
+        &self,
+        partitions: &[PartitionId],
+        report: &mut NodePurge,
+    ) -> BTreeSet<String> {
+        let mut deleted = BTreeSet::new();
+        let of_users = Vec::from_iter(partitions.iter().copied().filter(|it| it.group == GroupId::Users));
+        for chunk in of_users.chunks(CONCURRENCY) {
+            let searches: Vec<_> = chunk.iter().map(|it| deleted_owners(&self.partitions, *it)).collect();
+            for (partition, result) in chunk.iter().zip(task::join_all(searches).await) {
+                match result {
+                    Ok(found) => deleted.extend(found),
+                    Err(err) => report.left.push(format!("the messages in {partition}: {err}")),
+                }
+            }
+        }
+        deleted
     }
 
     /// Erases the replies up to these positions. Returns the last positions of the logs in which that succeeded, and

@@ -59,12 +59,13 @@ impl Secrets {
         let (FileSecrets { mut tokens, tls, notes, .. }, warnings) = config.read_secrets(Reading::Start)?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         notes.iter().for_each(|note| tracing::warn!("{note}"));
-        let generated_token = || (!is_simulated).then(|| GeneratedSecret::Token.obtain());
+        let state_dir = config.state_dir.as_deref();
+        let generated_token = || (!is_simulated).then(|| GeneratedSecret::Token.obtain(state_dir));
         tokens[Role::Operate as usize] = config.http_token.clone().or_else(generated_token);
         let cookies = match &config.cookie {
             Some(cookie) => Cookies::new(cookies(cookie)),
             None if is_simulated => Cookie::none().into(),
-            None => Cookies::generated(cookies(&GeneratedSecret::Cookie.obtain())),
+            None => Cookies::generated(cookies(&GeneratedSecret::Cookie.obtain(state_dir))),
         };
 
         Ok(Self {

@@ -162,7 +162,7 @@ impl PartitionClient {
                         self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
                     let name = name.map_or_else(|| partition.to_string(), |partition| partition.name);
                     return Err(Error::runtime_rejection(format!(
-                        "the node that serves {name} runs a program that cannot back up {kind}; update all nodes, then retry"
+                        "the node that serves {name} runs a program that cannot back up or rewrite {kind}; update all nodes, then retry"
                     )));
                 }
                 Err(failure) if is_transient(&failure) && begun.elapsed() < RETRY_TIMEOUT => {

@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep};
 use super::{CHECK_EVERY, SETTLE_WITHIN, TestCluster};
 
 impl TestCluster {
-    /// Waits until all indexes are ready for lookups, for example after a deploy that adds an index.
+    /// Waits until all indexes are ready for lookups and checked, for example after a deploy that adds an index.
     ///
     /// # Panics
     /// The indexes aren't ready after 2 minutes of virtual time. The panic message gives the reason, such as
@@ -13,7 +13,9 @@ impl TestCluster {
     pub async fn wait_for_indexes(&self) {
         let node = self.any_node();
         let begun = Instant::now();
-        while let Some(index) = node.admin().indexes().await.into_iter().find(|it| !it.is_ready()) {
+        while let Some(index) =
+            node.admin().indexes().await.into_iter().find(|it| !it.is_ready() || it.unchecked > 0)
+        {
             assert!(
                 begun.elapsed() < SETTLE_WITHIN,
                 "an index is not ready after {SETTLE_WITHIN:?}: {index:?}"

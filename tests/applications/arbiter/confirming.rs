@@ -34,11 +34,27 @@ async fn a_crash_right_after_an_acknowledgement_loses_nothing() {
 
         let node = cluster.any_node();
         assert_eq!([draw(&cluster, "job").await, draw(&cluster, "late").await], [2, 1]);
-        assert!(node.lookup("gone").is_none());
+        assert!(node.lookup("gone").unwrap().is_none());
         assert_eq!(node.cluster_config().get("limit").unwrap(), Some(8));
         assert_eq!(node.get_meta("cursor").unwrap(), Some(7));
         assert!(node.put_meta("cursor", &8).await.unwrap().0 > number.unwrap().0 + 1000);
         cluster.kill_all().await;
+    }
+}
+
+#[tokio::test]
+async fn changes_wait_for_the_copy_until_each_quorum_has_a_disk() {
+    for (pods, waits) in [(2, true), (1, false)] {
+        let cluster = start(pods, setup).await;
+        cluster.deploy(|node| setup(node).data_dir("/data"));
+        for _ in pods..3 {
+            cluster.add_node().await;
+        }
+        cluster.settle().await;
+
+        cluster.arbiter().stop();
+        let saved = cluster.node(0).put_meta("cursor", &7).await;
+        assert_eq!(saved.err().map(|err| err.code()), waits.then_some("not_durable"), "{pods} pods");
     }
 }
 
@@ -146,7 +162,7 @@ async fn a_deletion_in_an_overfull_copy_survives_a_crash() {
     cluster.kill_all().await;
 
     let node = cluster.node(start_again(&cluster).await);
-    assert!(node.lookup("gone").is_none());
+    assert!(node.lookup("gone").unwrap().is_none());
     assert_eq!(node.get_meta::<u8>("gone").unwrap(), None);
     assert_eq!(node.cluster_config().get::<u8>("gone").unwrap(), None);
     assert_eq!(node.get_meta("kept").unwrap(), Some(1));
@@ -194,7 +210,7 @@ async fn a_caller_node_waits_for_the_copy_too() {
     let node = cluster.node(cluster.add_node().await);
     sleep(90 * SECOND).await;
     assert_eq!(node.get_meta("key").unwrap(), Some(2));
-    assert_eq!(node.lookup("late").unwrap().value, "shown");
+    assert_eq!(node.lookup("late").unwrap().unwrap().value, "shown");
 }
 
 #[tokio::test]
@@ -229,7 +245,7 @@ async fn an_accepted_loss_of_directories_loses_no_acknowledged_change() {
     assert_reason(&cluster, leader, "arbiter_takeover", "accepted the loss");
     for nth in 0..32 {
         assert_eq!(draw(&cluster, &format!("child-{nth}")).await, 2);
-        assert!(node.lookup(format!("child-{}", nth + 32)).is_none());
+        assert!(node.lookup(format!("child-{}", nth + 32)).unwrap().is_none());
     }
 }
 

@@ -135,7 +135,7 @@ async fn a_survivor_wins_over_the_copy_of_an_earlier_cluster() {
         replaced_within(&cluster, trace("job").fence, 3 * WINDOW).await;
         cluster.settle().await;
         assert_eq!(draw(&cluster, "job").await, 3);
-        assert!(cluster.node(survivor).lookup("ended").is_none());
+        assert!(cluster.node(survivor).lookup("ended").unwrap().is_none());
         assert_eq!(cluster.node(survivor).cluster_config().get("limit").unwrap(), Some(2));
         assert_reason(&cluster, survivor, "arbiter_takeover", "copy was from 20");
         cluster.kill_all().await;

@@ -136,14 +136,14 @@ async fn orderly_stops_of_all_pods_lose_nothing() {
         for name in &names[..5] {
             assert_eq!(add(&cluster, name).await, 2, "{case}: {name}");
         }
-        assert!(node.lookup("tally-5").is_none(), "{case}");
+        assert!(node.lookup("tally-5").unwrap().is_none(), "{case}");
         assert_eq!(node.get_meta("cursor").unwrap(), Some(7), "{case}");
         assert_eq!(node.cluster_config().get("limit").unwrap(), Some(8), "{case}");
         assert_eq!(reason(&cluster, pods, "arbiter_takeover"), None, "{case}");
 
         assert_eq!(add(&cluster, "owned").await, 1, "{case}");
         node.terminate_child("tally-0").await.unwrap();
-        assert!(node.lookup("owned").is_none(), "{case}");
+        assert!(node.lookup("owned").unwrap().is_none(), "{case}");
         cluster.assert_invariants();
         cluster.kill_all().await;
     }

@@ -82,7 +82,7 @@ async fn replace_and_return(cluster: &TestCluster, case: Case) {
     cluster.settle().await;
 
     let node = cluster.node(0);
-    assert!(node.lookup("gone").is_none(), "{case:?}");
+    assert!(node.lookup("gone").unwrap().is_none(), "{case:?}");
     assert_eq!(node.get_meta::<u8>("gone").unwrap(), None, "{case:?}");
 }
 
@@ -127,7 +127,7 @@ async fn late_changes_are_preserved(storage: Storage, absence: Absence) {
         sleep(SECOND / 2).await;
         replace_and_return(&cluster, case).await;
 
-        assert!(cluster.node(0).lookup("late").is_none(), "{case:?}");
+        assert!(cluster.node(0).lookup("late").unwrap().is_none(), "{case:?}");
         assert_eq!(former_copies(&cluster, 0).await, [4], "{case:?}");
         let reports = |number: &usize| reason(&cluster, *number, "arbiter_former_copy").is_some();
         let reporter = (0..case.nodes).find(reports).unwrap_or_else(|| panic!("{case:?}"));

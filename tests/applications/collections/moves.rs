@@ -239,8 +239,11 @@ async fn unknown_data_follows_a_job_between_any_two_places() {
 async fn a_job_that_changes_on_its_way_is_recognised_or_rejected() {
     let cases = || pairs_of_places().map(|(from, to)| case(&[from], &[Take(from), Grow, Put(to)]));
     assert_eq!(refused_of(cases(), with_id).await, NONE);
-    assert_eq!(refused_of(cases(), with_name).await, NONE);
-    assert_ne!(refused_of(cases(), bare).await, NONE);
+    // Only a key of the map identifies a job without an id.
+    let under_one_key = 2;
+    for job in [with_name, bare] {
+        assert_eq!(refused_of(cases(), job).await.len(), cases().count() - under_one_key);
+    }
 }
 
 #[tokio::test]
@@ -273,10 +276,15 @@ async fn jobs_that_differ_only_in_unknown_data_move_together_or_not_at_all() {
 
 #[tokio::test]
 async fn a_job_inherits_nothing_from_one_that_it_only_resembles() {
-    for job in [with_id, with_name, bare] {
-        let ring = case(&[At::Queue; 2], &[Create(job(7)), Put(At::Queue), Take(At::Queue)]);
-        let grow = |key| [Move::Copy(key), Grow, Put(At::Key(key))];
-        let counters = case(&[At::Key(1), At::Key(2)], &[grow(1), grow(2)].concat());
-        assert_eq!(refused_of([ring, counters].into_iter(), job).await, NONE);
-    }
+    let ring =
+        |job: fn(u64) -> Value| case(&[At::Queue; 2], &[Create(job(7)), Put(At::Queue), Take(At::Queue)]);
+    let grow = |key| [Move::Copy(key), Grow, Put(At::Key(key))];
+    let counters = || case(&[At::Key(1), At::Key(2)], &[grow(1), grow(2)].concat());
+
+    assert_eq!(refused_of([ring(with_id), counters()].into_iter(), with_id).await, NONE);
+    // Without an id, the new job of the ring could be the removed one after an edit.
+    let rejected = refused_of([ring(with_name), counters()].into_iter(), with_name).await;
+    assert_eq!(rejected, [format!("{:?}", ring(with_name))]);
+    // The first counter becomes what the second one was, as if that had moved.
+    assert_eq!(refused_of([ring(bare), counters()].into_iter(), bare).await.len(), 2);
 }

@@ -38,7 +38,7 @@ async fn a_termination_waits_while_the_child_drains_its_backlog() {
         host.cast().rest(SECOND / 10).unwrap();
     }
     node.terminate_child("host").await.unwrap();
-    assert!(node.lookup("host").is_none());
+    assert!(node.lookup("host").unwrap().is_none());
 }
 
 #[tokio::test]

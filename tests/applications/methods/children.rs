@@ -150,7 +150,7 @@ async fn calls_and_casts_keep_their_order_and_follow_a_move() -> Result<()> {
 #[tokio::test]
 async fn options_attributes_and_constants_have_their_effect() -> Result<()> {
     let cluster = start(9).await?;
-    let holder = cluster.node(0).lookup("logs/a").unwrap();
+    let holder = cluster.node(0).lookup("logs/a").unwrap().unwrap();
     let host = cluster.number_of(&holder.node.node);
     let node = cluster.node((host + 1) % 3);
     let log = node.child::<Log>("logs/a");

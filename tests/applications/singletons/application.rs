@@ -156,7 +156,7 @@ pub(crate) fn assert_once(cluster: &TestCluster, names: &[String]) {
         assert_eq!(job(name, |job| job.faults.clone()), Vec::<String>::new());
         assert_eq!(job(name, |job| job.instances), 1, "{name}");
         assert_eq!(
-            cluster.any_node().lookup(name).map(|found| found.fence.0),
+            cluster.any_node().lookup(name).ok().flatten().map(|found| found.fence.0),
             Some(job(name, |job| job.fence)),
             "{name}"
         );

@@ -160,9 +160,9 @@ async fn the_order_of_a_list_counts_but_not_that_of_a_map_or_a_set() {
     sleep(2 * SECOND).await;
     assert_eq!(cluster.node(0).child::<Routed>("feed").shown().await.unwrap(), "(20, 20, [2, 1])");
 
-    let instance = cluster.node(0).lookup("feed");
+    let instance = cluster.node(0).lookup("feed").ok().flatten();
     sleep(2 * SECOND).await;
-    assert_eq!(cluster.node(0).lookup("feed"), instance);
+    assert_eq!(cluster.node(0).lookup("feed").unwrap(), instance);
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ async fn start<const RUNS_ON: bool>(nodes: usize) -> (TestCluster, usize) {
         .await;
     cluster.node(0).start_child::<Ractor<Tree<RUNS_ON>>>("tree", ()).await.unwrap();
     sleep(SECOND).await;
-    let host = cluster.number_of(&cluster.node(0).lookup("tree").unwrap().node.node);
+    let host = cluster.number_of(&cluster.node(0).lookup("tree").unwrap().unwrap().node.node);
     (cluster, host)
 }
 

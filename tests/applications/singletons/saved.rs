@@ -20,7 +20,7 @@ async fn it_outlasts_a_kill_and_a_replaced_instance_cannot_change_it() {
     assert_eq!(draw(&cluster, "a").await, 2);
     assert_fails(replaced.save(&0_u64).await, "has been replaced");
 
-    cluster.kill(cluster.number_of(&cluster.node(0).lookup("a").unwrap().node.node)).await;
+    cluster.kill(cluster.number_of(&cluster.node(0).lookup("a").unwrap().unwrap().node.node)).await;
     cluster.settle().await;
     assert_eq!(draw(&cluster, "a").await, 3);
 }
@@ -62,7 +62,7 @@ async fn it_stays_until_its_child_has_ended_for_good() {
     let give_up = async || {
         node.child::<Tickets>("a").fail().await.unwrap();
         sleep(SECOND).await;
-        assert!(node.lookup("a").is_none());
+        assert!(node.lookup("a").unwrap().is_none());
     };
 
     assert_eq!(start_and_draw().await, 1);

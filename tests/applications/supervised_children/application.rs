@@ -117,7 +117,7 @@ pub(crate) async fn until(node: &Node, what: &str, holds: impl Fn() -> bool) {
             Instant::now() < deadline,
             "not seen: {what}\n{}\n{:?}",
             health(node),
-            node.which_children("", 3)
+            node.which_children("", 3).unwrap_or_default()
         );
         sleep(SECOND / 50).await;
     }
@@ -136,7 +136,7 @@ pub(crate) async fn start_jobs(node: &Node, count: usize) -> Vec<String> {
 }
 
 pub(crate) fn host_of(cluster: &TestCluster, node: &Node, name: &str) -> usize {
-    cluster.number_of(&node.lookup(name).unwrap().node.node)
+    cluster.number_of(&node.lookup(name).unwrap().unwrap().node.node)
 }
 
 /// Sends a message, and waits until its handler runs.
@@ -147,9 +147,10 @@ pub(crate) async fn begin(node: &Node, name: &str, message: impl Message) {
 }
 
 pub(crate) async fn until_replaced(node: &Node, name: &str, cause: impl Future<Output = ()>) {
-    let fence = node.lookup(name).unwrap().fence;
+    let fence = node.lookup(name).unwrap().unwrap().fence;
     cause.await;
-    until(node, "the next instance", || node.lookup(name).is_some_and(|it| it.fence > fence)).await;
+    until(node, "the next instance", || node.lookup(name).ok().flatten().is_some_and(|it| it.fence > fence))
+        .await;
 }
 
 pub(crate) async fn move_away(node: &Node, name: &str) {

@@ -196,7 +196,7 @@ pub(crate) fn take_log() -> Vec<String> {
 }
 
 pub(crate) fn host_of(cluster: &TestCluster, name: &str) -> usize {
-    cluster.number_of(&cluster.any_node().lookup(name).unwrap().node.node)
+    cluster.number_of(&cluster.any_node().lookup(name).unwrap().unwrap().node.node)
 }
 
 /// Waits until exactly these children have existed and run for a second, each once.
@@ -204,7 +204,7 @@ pub(crate) async fn expect(node: &Node, names: &str) {
     let deadline = Instant::now() + 60 * SECOND;
     let mut since = Instant::now();
     while since.elapsed() < SECOND {
-        let children = node.which_children("", usize::MAX);
+        let children = node.which_children("", usize::MAX).unwrap_or_default();
         let listed = children.iter().map(|it| it.name.to_string()).eq(names.split_whitespace());
         if !listed || alive().join(" ") != names || children.iter().any(|it| it.stage.holder().is_none()) {
             since = Instant::now();

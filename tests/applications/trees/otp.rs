@@ -18,7 +18,11 @@ impl Optional {
     const SUPERVISION: Supervision = Supervision::new().stop_within(std::time::Duration::ZERO);
 
     fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
-        if cx.node_handle().lookup("retired").is_some() { Err(Error::ignore()) } else { Ok(Self) }
+        if cx.node_handle().lookup("retired").ok().flatten().is_some() {
+            Err(Error::ignore())
+        } else {
+            Ok(Self)
+        }
     }
 
     fn crash(&mut self, cx: &mut ChildContext<Self>) {
@@ -95,7 +99,7 @@ async fn a_child_that_cannot_restart_is_counted_explained_and_terminated() {
 
         let error = node.call_name("a", Stop).await.unwrap_err();
         assert!(matches!(&error, Error::NotRunning(reason) if reason.contains(state)), "{error:?}");
-        let counts = node.count_children();
+        let counts = node.count_children().unwrap();
         assert_eq!((counts.children, counts.running), (1, 0));
 
         // A start that hangs has its stop time, which outlasts this call.

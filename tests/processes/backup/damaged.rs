@@ -149,7 +149,8 @@ fn a_backup_and_an_export_lack_only_the_bad_value_and_never_pass_for_whole() {
     assert_failed(run(&into, &["restore", &backup, "--replace"]), "cannot bring back");
     assert_failed(run(&into, &["state", "import", &export]), "--incomplete");
     assert_done(run(&into, &["restore", &backup, "--incomplete", "--weaker-mode"]));
-    let (_, printed, errors) = run(&into, &["state", "import", &export, "--incomplete", "--overwrite"]);
+    let (_, printed, errors) =
+        run(&into, &["state", "import", &export, "--incomplete", "--overwrite", "--yes"]);
     assert!(
         printed.contains(&format!("{0} keys were written, and {0} of them", VALUES + 2)),
         "{printed}{errors}"

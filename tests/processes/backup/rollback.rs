@@ -100,14 +100,14 @@ fn a_rollback_deletes_all_later_data_and_a_salvage_of_its_result_has_the_same() 
     assert_eq!(apps.read_all("late"), "late 1 1");
 
     let one = apps.partition_of(0);
-    assert_done(apps.tumen(&["restore", &good, "--replace", "--partition", &one]));
+    assert_done(apps.tumen(&["restore", &good, "--replace", "--yes", "--partition", &one]));
     for key in 0..KEYS {
         let expected = if apps.partition_of(key) == one { "early 1 1" } else { "late 2 2" };
         assert_eq!(apps.read_all(&key.to_string()), expected, "{key}");
     }
     assert_eq!(apps.get("/config/late"), "1");
 
-    assert_done(apps.tumen(&["restore", &good, "--replace"]));
+    assert_done(apps.tumen(&["restore", &good, "--replace", "--yes"]));
     apps.assert_only_early();
     assert_done(apps.tumen(&["partitions", "--verify"]));
 

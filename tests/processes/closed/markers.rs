@@ -26,21 +26,8 @@ const ROLES: [&str; 4] = ["client", "read", "write", "operate"];
 /// The first node has tokens, the second has a hook, and the third has neither.
 const VERSIONS: [&str; 3] = ["plain", "hook", "plain"];
 
-/// What the third node serves without a token, besides the methods of the application.
-const OPEN: [&str; 12] = [
-    "DELETE /kv/{key}",
-    "GET /cluster/address",
-    "GET /health",
-    "GET /kv/{key}",
-    "GET /metrics",
-    "GET /openapi.json",
-    "GET /partitions",
-    "GET /partitions/key",
-    "GET /partitions/stats",
-    "GET /ready",
-    "POST /entities/{kind}/{key}/{message}/if-exists",
-    "PUT /kv/{key}",
-];
+/// What the third node serves without a token.
+const OPEN: [&str; 3] = ["GET /cluster/address", "GET /health", "GET /ready"];
 
 fn upstream() -> io::Result<()> {
     Err(io::Error::other(format!("the key {FAILURE} was rejected")))
@@ -255,7 +242,8 @@ impl Scene {
         let direct = self.traffic_shows_data();
 
         let primary = |at: &usize| {
-            self.ask(2, None, "GET /partitions").contains(&format!(r#""primary_node":"node-{}""#, at + 1))
+            self.ask(0, Some("read"), "GET /partitions")
+                .contains(&format!(r#""primary_node":"node-{}""#, at + 1))
         };
         let primary = (0..3).find(primary).unwrap();
         let other = (primary + 1) % 3;
@@ -297,8 +285,9 @@ impl Scene {
     /// Returns each operation of the OpenAPI document, such as `GET /kv/{key}`.
     fn operations(&self) -> Vec<String> {
         let url = format!("http://{}/openapi.json", self.nodes.places[2].http);
+        let request = ureq::get(url).header("authorization", format!("Bearer {}", generated_token()));
         let document: serde_json::Value =
-            ureq::get(url).config().proxy(None).build().call().unwrap().body_mut().read_json().unwrap();
+            request.config().proxy(None).build().call().unwrap().body_mut().read_json().unwrap();
         let mut operations = Vec::new();
         for (path, methods) in document["paths"].as_object().unwrap() {
             let methods = methods.as_object().unwrap().keys().filter(|key| *key != "parameters");
@@ -396,16 +385,15 @@ fn no_marker_reaches_a_stranger() {
         }
     }
 
-    let is_declared = |operation: &&String| operation.contains("/vault/") || operation.contains("/keeper/");
     let is_open =
         |operation: &&String| !scene.ask(2, None, &example_of(operation)).starts_with("HTTP/1.1 401");
-    let open = operations.iter().filter(|it| !is_declared(it)).filter(is_open);
+    let open = operations.iter().filter(is_open);
     assert_eq!(open.map(String::as_str).collect::<BTreeSet<_>>(), OPEN.into());
 
     // The log has what the client didn't get.
-    let withheld = scene.ask(2, None, "POST /entities/vault/ann/fail");
+    let withheld = scene.ask(0, Some("client"), "POST /entities/vault/ann/fail");
     let id = withheld.split_once(r#""id":""#).unwrap().1.split('"').next().unwrap();
-    let log = scene.log(2);
+    let log = scene.log(0);
     assert!(log.lines().any(|line| line.contains(id) && line.contains(FAILURE)), "{withheld}");
 
     for role in ["read", "write", "operate"] {

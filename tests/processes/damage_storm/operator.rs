@@ -87,7 +87,8 @@ impl Operator {
         for command in commands_in(advice).filter(|command| !command.starts_with(RESTORE)) {
             let accepts_loss =
                 CONFIRMED.iter().any(|it| command.starts_with(it)) && !command.contains("--dry-run");
-            let command = if accepts_loss { format!("{command} --yes") } else { command.to_owned() };
+            let needs_yes = accepts_loss || command.starts_with("cluster found");
+            let command = if needs_yes { format!("{command} --yes") } else { command.to_owned() };
             for node in 0..cluster.len() {
                 let result = run(cluster, node, &command);
                 eprintln!("  tumen {command} at node-{}: {:.600}", node + 1, format!("{result:?}"));

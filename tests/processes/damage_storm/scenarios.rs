@@ -179,7 +179,7 @@ fn a_replica_answers_after_a_recovery_that_lost_the_record_of_a_restore() {
     succeed(&cluster, 0, &format!("backup {backup}"));
     // A recovery raises even the version of an empty configuration, so only the second one falls behind the restore's mark.
     for _ in 0..2 {
-        succeed(&cluster, 0, &format!("restore {backup} --overwrite"));
+        succeed(&cluster, 0, &format!("restore {backup} --overwrite --yes"));
         cluster.terminate(0);
         fs::remove_file(cluster.node(0).data_dir().join("tumen.redb")).unwrap();
         cluster.launch(0);

@@ -126,6 +126,12 @@ fn both_nightly_jobs_retry_once() {
 }
 
 #[test]
+fn both_nightly_jobs_have_a_time_limit() {
+    assert_has(UNIT, "\nTimeoutStartSec=");
+    assert_has(include_str!("../../../deploy/backup.yaml"), "activeDeadlineSeconds: ");
+}
+
+#[test]
 fn the_dockerfile_builds_changed_code_whose_files_are_older_than_the_cache() {
     let dockerfile = include_str!("../../../deploy/Dockerfile");
     let before_cargo = dockerfile.lines().find_map(|line| line.strip_suffix("&& \\")).unwrap();

@@ -45,7 +45,9 @@ fn a_transfer_in_the_backup_is_kept_after_its_time_as_a_dead_letter() {
     });
 
     let restore = ["restore", &backup, "--entity", "account/ann", "--drop-messages", "--yes", "--json"];
-    let report: Json = serde_json::from_str(&cluster.run(&restore)).unwrap();
+    let (is_done, printed, errors) = cluster.tumen(&restore);
+    assert!(is_done, "{errors}");
+    let report: Json = serde_json::from_str(&printed).unwrap();
     let waiting = report["waiting"].as_array().unwrap().iter();
     let mut fates: Vec<String> =
         waiting.map(|it| format!("{} {}", it["message"]["amount"], it["fate"])).collect();
@@ -72,7 +74,7 @@ fn a_deposit_that_runs_when_a_large_restore_begins_can_be_retried() {
 
     let (proxy, requests) = proxy::start(&cluster.nodes[0].http, "POST /restore ");
     let mut command = Command::new(env!("CARGO_BIN_EXE_tumen"));
-    command.args(["restore", &backup, "--entity", "account/large", "--yes", "--http", &proxy]);
+    command.args(["restore", &backup, "--entity", "account/large", "--yes", "--no-copy", "--http", &proxy]);
     let mut command = command.spawn().unwrap();
 
     let held = requests.recv_timeout(PATIENCE).unwrap();

@@ -268,7 +268,7 @@ fn start_postgres(cluster: &Cluster) -> &'static str {
     command.args(["--map-user=1000", "sh", "-ec", script]).current_dir(cluster.dir());
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    "postgres://postgres@10.77.0.1/postgres"
+    "postgres://postgres@10.77.0.1/postgres?sslmode=disable"
 }
 
 #[test]

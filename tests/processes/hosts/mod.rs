@@ -8,6 +8,7 @@ mod http_clients;
 mod hung_disks;
 mod large_data;
 mod lease;
+mod nginx;
 mod partial;
 mod size;
 mod slow_links;

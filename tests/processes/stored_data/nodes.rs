@@ -46,6 +46,8 @@ impl Nodes {
         command.arg("restore").arg(nodes.path("backup")).args(["--http", nodes.http()]);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{output:?}");
+        let output = bare().args(["effects", "release", "--http", nodes.http()]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
         nodes
     }
 

@@ -87,8 +87,12 @@ impl Incident<'_> {
 
     async fn disturb(&self, disturbance: Disturbance) {
         let cluster = self.cluster;
-        let host =
-            cluster.any_node().which_children("report", 1).pop().and_then(|it| it.stage.node().cloned());
+        let host = cluster
+            .any_node()
+            .which_children("report", 1)
+            .unwrap_or_default()
+            .pop()
+            .and_then(|it| it.stage.node().cloned());
         let host = host.map_or(1, |boot| cluster.number_of(&boot.node));
         match disturbance {
             Disturbance::None => {}

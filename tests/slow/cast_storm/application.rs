@@ -141,7 +141,7 @@ pub(super) fn key_of(node: &Node, partition: u32) -> String {
 /// Returns the number of the child's node.
 pub(super) async fn host_of_child(cluster: &TestCluster) -> usize {
     let holder = || {
-        let child = cluster.any_node().which_children(CHILD, 1).pop()?;
+        let child = cluster.any_node().which_children(CHILD, 1).unwrap_or_default().pop()?;
         Some(child.stage.holder()?.node.node.clone())
     };
     until("the child runs", || holder().is_some()).await;

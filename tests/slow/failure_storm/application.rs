@@ -206,7 +206,7 @@ pub(super) async fn supervise_desk(cluster: &TestCluster, is_limited: bool) {
         sleep(SECOND / 4).await;
         while is_registered
             && actor.get_status() == ActorStatus::Running
-            && cluster.any_node().lookup("desk").is_some()
+            && cluster.any_node().lookup("desk").ok().flatten().is_some()
         {
             sleep(SECOND / 4).await;
         }

@@ -63,7 +63,8 @@ async fn assert_hits(node: &Node, keys: &[String], expected: u64) {
 /// Returns the time from a fault until another pod runs a child of the victim.
 async fn time_to_replace(cluster: &TestCluster, victim: usize, fault: impl Future<Output = ()>) -> Duration {
     let node = cluster.node((victim + 1) % 3);
-    let host = |name: &String| node.lookup(name).map(|holder| cluster.number_of(&holder.node.node));
+    let host =
+        |name: &String| node.lookup(name).ok().flatten().map(|holder| cluster.number_of(&holder.node.node));
     let name = (0..CHILDREN).map(|nth| format!("job-{nth}")).find(|name| host(name) == Some(victim)).unwrap();
 
     let begun = Instant::now();

@@ -344,3 +344,89 @@ async fn a_declared_edit_rejects_no_lookup() {
     };
     assert_eq!(desk.beside_lookups(true, deploying).await, [""; 0]);
 }
+
+/// An index whose helper gives only one of many entities another value, so that a sample doesn't show it.
+mod helpers {
+    use super::*;
+
+    thread_local!(static IS_EDITED: Cell<bool> = const { Cell::new(false) });
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Parcel(u64);
+
+    fn is_heavy(grams: u64) -> bool {
+        IS_EDITED.get() && grams == 777
+    }
+
+    #[tumen::entity("parcel")]
+    impl Parcel {
+        fn weigh(&mut self, grams: u64) {
+            self.0 = grams;
+        }
+
+        #[index]
+        fn heavy(&self) -> Option<u64> {
+            is_heavy(self.0).then_some(self.0)
+        }
+
+        #[index]
+        fn grams(&self) -> u64 {
+            self.0
+        }
+    }
+
+    fn program(node: Builder) -> Builder {
+        node.partitions(2).register::<Parcel>()
+    }
+
+    async fn start(program: fn(Builder) -> Builder) -> TestCluster {
+        let cluster = TestCluster::new(1).seed(1).disks().start(program).await;
+        let node = cluster.node(0);
+        let weigh = async |grams: u64| node.entity::<Parcel>(grams.to_string()).weigh(grams).await;
+        for first in (0..4000).step_by(500) {
+            try_join_all((first..first + 500).map(weigh)).await.unwrap();
+        }
+        cluster
+    }
+
+    #[tokio::test]
+    async fn the_first_lookup_after_a_changed_helper_is_right() {
+        let cluster = start(program).await;
+        cluster.stop(0).await;
+        IS_EDITED.set(true);
+        cluster.deploy(program);
+        cluster.restart(0).await;
+
+        for tries in 0.. {
+            match cluster.node(0).find::<Parcel>().by_heavy(..).await {
+                Ok(page) => {
+                    return assert_eq!((Vec::from_iter(page.keys()), page.is_checked), (vec!["777"], true));
+                }
+                Err(err) => assert!(tries < 1000, "{err}"),
+            }
+            sleep(SECOND / 100).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_new_build_marks_lookups_that_cannot_wait_for_its_check() {
+        for is_new_build in [false, true] {
+            let cluster = start(|node| program(node).call_deadline(SECOND)).await;
+            if is_new_build {
+                cluster.deploy(|node| program(node).call_deadline(SECOND));
+            }
+            cluster.restart(0).await;
+
+            let hasty = cluster.node(0);
+            let mut marks = Vec::new();
+            while marks.last() != Some(&true) {
+                marks.extend(hasty.find::<Parcel>().by_heavy(..).await.map(|page| page.is_checked));
+                if let Ok(page) = hasty.find::<Parcel>().by_grams(7_u64).await {
+                    assert!(page.is_checked, "a plain field needs no check");
+                }
+                sleep(SECOND / 1000).await;
+            }
+            assert_eq!(marks.contains(&false), is_new_build);
+        }
+    }
+}

@@ -80,7 +80,7 @@ impl Life {
         }
 
         if has_outage {
-            let down = names.iter().filter(|name| node.lookup(name).is_none()).count();
+            let down = names.iter().filter(|name| node.lookup(name).ok().flatten().is_none()).count();
             assert!(down <= 1, "optional moves have stopped {down} children that can't start");
             self.cluster.end_failures();
         }

@@ -97,7 +97,7 @@ impl Life {
         let wanted = self.wanted_children(&node);
         let names: BTreeSet<String> = wanted.iter().map(|child| child.name.clone()).collect();
         let present: BTreeSet<String> =
-            node.which_children("", 100).iter().map(|it| it.name.to_string()).collect();
+            node.which_children("", 100).unwrap_or_default().iter().map(|it| it.name.to_string()).collect();
         if present != names {
             return Err(format!(
                 "{:?} are missing, and {:?} should not run",

@@ -87,7 +87,7 @@ impl Life {
             return Ok(());
         }
 
-        let children = self.cluster.any_node().which_children("", 100);
+        let children = self.cluster.any_node().which_children("", 100).unwrap_or_default();
         let mut loads: BTreeMap<usize, usize> =
             self.cluster.numbers().into_iter().map(|number| (number, 0)).collect();
         for host in children.iter().filter_map(|child| child.stage.node()) {

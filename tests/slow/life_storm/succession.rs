@@ -37,7 +37,10 @@ impl Life {
         if !self.orders().has_job {
             self.cluster.settle().await;
             sleep(WINDOW).await;
-            assert!(self.cluster.any_node().lookup("job").is_none(), "a terminated child has returned");
+            assert!(
+                self.cluster.any_node().lookup("job").unwrap().is_none(),
+                "a terminated child has returned"
+            );
         }
     }
 

@@ -137,5 +137,5 @@ pub(super) fn counts(cluster: &TestCluster) -> Vec<usize> {
 }
 
 pub(super) fn host(cluster: &TestCluster, name: &str) -> usize {
-    cluster.number_of(&cluster.any_node().lookup(name).unwrap().node.node)
+    cluster.number_of(&cluster.any_node().lookup(name).unwrap().unwrap().node.node)
 }

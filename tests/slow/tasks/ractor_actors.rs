@@ -145,7 +145,7 @@ async fn an_actor_is_called_moved_restarted_and_stopped_with_those_below_it() {
     assert_eq!(stepping().await, [5]);
     assert_only_the_newest_steps().await;
     node.call_name(KEY, Act::Stop).await.unwrap();
-    assert!(stepping().await.is_empty() && node.lookup(KEY).is_none());
+    assert!(stepping().await.is_empty() && node.lookup(KEY).unwrap().is_none());
     assert_fails(node.start_child::<Ractor<Ticker>>(KEY, u8::MAX).await, "too deep");
 }
 

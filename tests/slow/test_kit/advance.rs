@@ -168,7 +168,8 @@ async fn a_day_is_quick_and_changes_no_role() {
         let node = cluster.node(0);
         node.start_singleton::<Bell>("one", Duration::ZERO).await.unwrap();
         node.entity::<Bell>("a").call(Every(HOUR)).await.unwrap();
-        let roles = || (node.admin().current_epoch(), node.runtime().term(), node.lookup("one").unwrap());
+        let roles =
+            || (node.admin().current_epoch(), node.runtime().term(), node.lookup("one").unwrap().unwrap());
         let before = roles();
         let _ = EVENTS.take();
         assert!(cost_of(&cluster, DAY + SECOND).await < 2 * SECOND);

@@ -26,7 +26,7 @@ async fn shake(cluster: &TestCluster, root: &str, nodes: usize, is_over: &Cell<b
         // Any request may fail during a fault.
         let act = async {
             match cluster.random(8) {
-                _ if node.lookup(root).is_none() => {
+                _ if node.lookup(root).ok().flatten().is_none() => {
                     drop(node.start_child::<Branch>(root, levels.clone()).await);
                 }
                 0 if node.terminate_child(root).await.is_ok() => doomed.append(&mut extras),
@@ -67,14 +67,19 @@ async fn run(seed: u64) {
         sleep(2 * SECOND).await;
         let log = take_log();
         changes += log.len();
-        let counts = node.count_children();
+        let counts = node.count_children().unwrap();
         if log.is_empty() && counts.running == counts.children {
             break;
         }
-        assert!(round < 30, "the trees don't come to rest: {log:?} {:#?}", node.which_children("", 100));
+        assert!(
+            round < 30,
+            "the trees don't come to rest: {log:?} {:#?}",
+            node.which_children("", 100).unwrap_or_default()
+        );
     }
     assert!(changes > 30, "only {changes} starts and ends");
-    let roots: Vec<&str> = ROOTS.into_iter().filter(|root| node.lookup(root).is_some()).collect();
+    let roots: Vec<&str> =
+        ROOTS.into_iter().filter(|root| node.lookup(root).ok().flatten().is_some()).collect();
     let mut wanted: BTreeSet<String> =
         roots.iter().flat_map(|root| PATHS.map(|it| format!("{root}{it}"))).collect();
     for name in alive() {

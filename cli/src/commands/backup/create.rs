@@ -75,21 +75,14 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     let kinds = contents.kinds.iter().map(|one| &*one.kind).chain(unregistered.iter().map(String::as_str));
     check_without(&args.without, &Vec::from_iter(kinds.chain(SUBJECTS)))?;
 
-    kinds_to_write(&contents, args)?;
+    kinds_to_write(&contents, &args.without)?;
 
     if let Ok(Some(missing)) = abandoning::missing(client) {
         eprintln!("warning: after an abandoned restore the cluster lacks {missing}, and so does this backup");
     }
 
-    let settings = client.get::<BackupSettings>("/backup")?.value.settings;
-    let manifest = create(&args.dir, args.common.json, |archive| {
-        let mut written = write_with_retries(client, args, contents, archive)?;
-        add_unregistered(client, &mut written)?;
-        // This comes last, because a deploy may add names during the backup.
-        let recorded = client.get::<BackupNames>("/backup")?.value.recorded_names;
-        let names = (recorded != NameRecord::default()).then_some(recorded);
-        Ok(Manifest { settings, names, ..written })
-    })?;
+    let manifest =
+        create(&args.dir, args.common.json, |archive| fill(client, contents, &args.without, archive))?;
 
     if !args.record_later
         && let Err(err) = record(client, &manifest)
@@ -97,6 +90,59 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
         eprintln!("warning: the backup is complete, but status and metrics don't show it: {err}");
     }
     Ok(())
+}
+
+/// Takes a backup on behalf of another command, which keeps stdout and Ctrl-C to itself. The cluster doesn't record it.
+///
+/// # Errors
+/// The backup failed and was removed, or it stays and lacks data.
+pub(super) fn take_copy(
+    client: &Client,
+    contents: BackupContents,
+    dir: &Path,
+    without: &[String],
+) -> Result<(), CliError> {
+    let manifest = complete(&NewArchive::new(dir)?, |archive| fill(client, contents, without, archive))?;
+    if manifest.missing.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Backup(format!(
+        "the backup in {} lacks:{}",
+        dir.display(),
+        missing_text(&manifest.missing)
+    )))
+}
+
+/// Writes the cluster's data into the files of a backup.
+fn fill(
+    client: &Client,
+    contents: BackupContents,
+    without: &[String],
+    archive: &NewArchive,
+) -> Result<Manifest, CliError> {
+    let settings = client.get::<BackupSettings>("/backup")?.value.settings;
+    let mut written = write_with_retries(client, without, contents, archive)?;
+    add_unregistered(client, &mut written)?;
+    // This comes last, because a deploy may add names during the backup.
+    let recorded = client.get::<BackupNames>("/backup")?.value.recorded_names;
+    let names = (recorded != NameRecord::default()).then_some(recorded);
+    Ok(Manifest { settings, names, ..written })
+}
+
+/// Lets `fill` write the files of a new backup, and adds the manifest. A failure removes the files.
+fn complete(
+    archive: &NewArchive,
+    fill: impl FnOnce(&NewArchive) -> Result<Manifest, CliError>,
+) -> Result<Manifest, CliError> {
+    let begun_at_ms = now_ms();
+    let written = fill(archive).and_then(|manifest| {
+        let manifest = Manifest { begun_at_ms, ended_at_ms: now_ms(), ..manifest }.with_versions();
+        archive.complete(&manifest).map(|()| manifest)
+    });
+    written.map_err(|err| {
+        archive.remove();
+        CliError::Backup(format!("{err}; the incomplete backup was removed"))
+    })
 }
 
 /// Records the stored kinds that the contacted node's program doesn't have. The backup is incomplete unless it excludes them.
@@ -141,8 +187,8 @@ fn add_unregistered(client: &Client, manifest: &mut Manifest) -> Result<(), CliE
 }
 
 /// Returns the kinds that the backup includes.
-fn kinds_to_write<'a>(contents: &'a BackupContents, args: &BackupArgs) -> Result<Vec<&'a str>, CliError> {
-    let kinds: Vec<_> = contents.kinds.iter().filter(|one| !args.without.contains(&one.kind)).collect();
+fn kinds_to_write<'a>(contents: &'a BackupContents, without: &[String]) -> Result<Vec<&'a str>, CliError> {
+    let kinds: Vec<_> = contents.kinds.iter().filter(|one| !without.contains(&one.kind)).collect();
     let unsupported: Vec<&str> = kinds.iter().filter(|one| !one.backs_up).map(|one| &*one.kind).collect();
     if !unsupported.is_empty() {
         let without: Vec<String> = unsupported.iter().map(|kind| format!("--without {kind}")).collect();
@@ -215,7 +261,6 @@ pub(crate) fn create(
     fill: impl FnOnce(&NewArchive) -> Result<Manifest, CliError>,
 ) -> Result<Manifest, CliError> {
     let begun = Instant::now();
-    let begun_at_ms = now_ms();
     let archive = Arc::new(NewArchive::new(dir)?);
     let interrupted = Arc::clone(&archive);
     on_interrupt(move || {
@@ -223,14 +268,7 @@ pub(crate) fn create(
         "interrupted; the incomplete backup was removed".into()
     });
 
-    let written = fill(&archive).and_then(|manifest| {
-        let manifest = Manifest { begun_at_ms, ended_at_ms: now_ms(), ..manifest }.with_versions();
-        archive.complete(&manifest).map(|()| manifest)
-    });
-    let manifest = written.map_err(|err| {
-        archive.remove();
-        CliError::Backup(format!("{err}; the incomplete backup was removed"))
-    })?;
+    let manifest = complete(&archive, fill)?;
 
     let printed = match json {
         true => print_line(serde_json::to_string(&manifest).map_err(io::Error::from)?),
@@ -291,14 +329,14 @@ pub(crate) fn bar(len: u64, template: &str) -> ProgressBar {
 
 fn write_with_retries(
     client: &Client,
-    args: &BackupArgs,
+    without: &[String],
     mut contents: BackupContents,
     archive: &NewArchive,
 ) -> Result<Manifest, CliError> {
     let missing = Missing::new(client, contents.partitions);
     let mut retries = Retries::default();
     loop {
-        let mut err = match write(client, args, &contents, &missing, archive) {
+        let mut err = match write(client, without, &contents, &missing, archive) {
             Ok(manifest) => return Ok(manifest),
             Err(err) => err,
         };
@@ -312,12 +350,12 @@ fn write_with_retries(
 
 fn write(
     client: &Client,
-    args: &BackupArgs,
+    without: &[String],
     contents: &BackupContents,
     missing: &Missing<'_>,
     archive: &NewArchive,
 ) -> Result<Manifest, CliError> {
-    let kinds = kinds_to_write(contents, args)?;
+    let kinds = kinds_to_write(contents, without)?;
     let partitions = contents.partitions;
     let bar =
         bar(u64::from(partitions) * kinds.len() as u64, "{msg} {bar:30} {pos}/{len} partitions, {elapsed}");
@@ -327,7 +365,7 @@ fn write(
     for name in kinds {
         targets.push(Target { name, is_kind: true, file: archive.file(&format!("{name}.kind.jsonl.gz"))? });
     }
-    for name in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
+    for name in SUBJECTS.into_iter().filter(|subject| !without.iter().any(|name| name == subject)) {
         targets.push(Target { name, is_kind: false, file: archive.file(&format!("{name}.jsonl.gz"))? });
     }
     reader.write_all(&targets)?;
@@ -348,7 +386,7 @@ fn write(
         partitions,
         is_one_moment: true,
         mode: contents.mode.clone(),
-        without: args.without.clone(),
+        without: without.to_vec(),
         files,
         missing: reader.missing.list(),
         ..Manifest::default()

@@ -1,7 +1,7 @@
 //! `tumen restore`: writes a backup into a cluster while its application pauses.
 //!
 //! ```text
-//! backup.json ─▶ checksums ─▶ check for existing data ─▶ begin ─▶ (delete) ─▶ data ─▶ restart ─▶ children ─▶ end
+//! backup.json ─▶ checksums ─▶ check for existing data ─▶ (copy) ─▶ begin ─▶ (delete) ─▶ data ─▶ restart ─▶ children ─▶ end
 //! ```
 
 pub(crate) mod abandoning;
@@ -10,6 +10,7 @@ pub(crate) mod lost_rows;
 mod replacing;
 mod scope;
 mod settings;
+mod target;
 mod waiting_work;
 
 use std::collections::BTreeSet;
@@ -32,10 +33,12 @@ use tumen_core::entities::WORKER_KIND;
 
 use self::replacing::Replacement;
 use self::scope::Scope;
+use self::target::Target;
 use self::waiting_work::WaitingWork;
 use super::archive::{Archive, FileInfo, Records};
 use super::create::{CONCURRENCY, KEYS, SUBJECTS, bar, check_without, contents, file_table};
 use super::missing::missing_text;
+use super::safety_copy::SafetyCopy;
 use crate::commands::client::{CliError, Client, CommonArgs, encoded};
 use crate::commands::confirmation::Consent;
 use crate::commands::entities::effects;
@@ -80,12 +83,20 @@ pub(crate) struct RestoreArgs {
     /// With --entity: run the schedules that have become due since the backup. They may have run already.
     #[arg(long, requires = "entity")]
     run_overdue: bool,
+    /// With --entity: accept that an overdue one-time schedule never runs. If the backup has one, the restore needs this
+    /// flag or --run-overdue.
+    #[arg(long, requires = "entity", conflicts_with = "run_overdue")]
+    skip_overdue: bool,
+    /// Restore a backup of the cluster with this id, although this is another cluster and has data.
+    #[arg(long, value_name = "ID")]
+    from_cluster: Option<String>,
     /// Overwrite existing values that have the same keys, and replace children that have the same names but differ from
     /// the backup. All other data in the cluster is kept.
     #[arg(long, group = "over_data")]
     overwrite: bool,
     /// Roll back to the backup: DELETE the cluster's data, messages, idempotency keys, configuration, metadata and
-    /// children, and write those of the backup instead. Nothing is deleted until the cluster has read every record.
+    /// children, and write those of the backup instead. Nothing is deleted until the cluster has read every record,
+    /// and the present data is backed up.
     /// Kinds that were excluded with --without, either here or when the backup was taken, are kept.
     #[arg(long, group = "over_data", conflicts_with_all = ["overwrite", "incomplete"])]
     replace: bool,
@@ -117,8 +128,8 @@ pub(crate) struct RestoreArgs {
     /// data is LOST. Without this flag, such a backup is rejected.
     #[arg(long, conflicts_with = "entity")]
     drop_unknown_fields: bool,
-    /// Pause all effects, projections, schedules, timers and tasks until you run `tumen effects release`. Use this flag
-    /// for a restore drill. Otherwise pending effects in the backup, such as charges and emails, run immediately.
+    /// Pause all effects, projections, schedules, timers and tasks until you run `tumen effects release`. The restore of a
+    /// whole backup into another cluster always does that, so that a drill sends no charges or emails.
     #[arg(long)]
     hold_effects: bool,
     /// Check the backup without writing anything: verify the checksums, let the deployed application read each state,
@@ -130,6 +141,8 @@ pub(crate) struct RestoreArgs {
     without: Vec<String>,
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    copy: SafetyCopy,
     #[command(flatten)]
     pub(crate) common: CommonArgs,
 }
@@ -202,6 +215,8 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     }
     let replacement = args.replace.then(|| Replacement::new(client, &archive, &hosted, args)).transpose()?;
     check_records(client, &archive, &files, &scope, args)?;
+    let target = Target::new(client, &archive, &begin, args)?;
+    target.check_origin()?;
 
     if args.dry_run {
         let waiting = WaitingWork::of(&archive, &files)?;
@@ -219,11 +234,12 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
                 "restored": [], "dry_run": true, "effects": waiting.effects, "overdue_schedules": waiting.overdue_schedules,
                 "cluster": manifest.cluster, "age_ms": manifest.age().as_millis() as u64,
                 "is_one_moment": manifest.is_one_moment, "differences": differences, "unknown_kinds": unknown_kinds,
+                "held": target.holds_work(),
             }))?);
         }
         print_line(file_table(&wanted))?;
         print_line(archive.manifest.description())?;
-        let held = if args.hold_effects { Some(effects::HELD.to_owned()) } else { effects::held(client)? };
+        let held = if target.holds_work() { Some(effects::held_text(true)) } else { effects::held(client)? };
         waiting.lines(held.as_deref()).iter().try_for_each(print_line)?;
         if let Some(replacement) = &replacement {
             let keys = if scope.forgets_keys { ", and their idempotency keys" } else { "" };
@@ -236,8 +252,8 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         )?);
     }
 
-    confirm(args, replacement.as_ref())?;
-    if args.hold_effects {
+    target.confirm(loss(args, replacement.as_ref()).as_deref())?;
+    if target.holds_work() {
         effects::hold(client, true)?;
     }
 
@@ -277,8 +293,12 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             &"the other partitions keep the effects of calls and messages that the restored entities have forgotten",
         );
     }
+    let held = effects::held(client)?;
     if args.common.json {
-        return Ok(print_line(serde_json::json!({ "restored": counts, "dry_run": false }))?);
+        held.iter().for_each(print_error);
+        return Ok(print_line(
+            serde_json::json!({ "restored": counts, "dry_run": false, "held": held.is_some() }),
+        )?);
     }
 
     let left: u64 = counts.iter().map(|count| count.left).sum();
@@ -287,7 +307,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             "{left} records were not written, because other clients wrote to their keys in the meantime"
         ))?;
     }
-    if let Some(held) = effects::held(client)? {
+    if let Some(held) = held {
         print_line(held)?;
     }
     let dir = dir.display();
@@ -383,7 +403,7 @@ pub(crate) fn unfinished(client: &Client) -> Result<Option<UnfinishedRestore>, C
 fn check_not_awaited(client: &Client) -> Result<(), CliError> {
     if unfinished(client)?.is_some_and(|restore| restore.source == AWAITED) {
         let reason = "this cluster waits for a whole backup, and would start its application with only this part. Nothing \
-            was changed. Restore without --entity and --partition, and add --hold-effects for a drill";
+            was changed. Restore without --entity and --partition";
         return Err(CliError::Backup(reason.into()));
     }
     Ok(())
@@ -426,19 +446,20 @@ fn check_unfinished(client: &Client, begin: &BeginRestore, args: &RestoreArgs) -
     }
 }
 
-fn confirm(args: &RestoreArgs, replacement: Option<&Replacement<'_>>) -> Result<(), CliError> {
+/// Describes the data that the restore replaces, if there is any.
+fn loss(args: &RestoreArgs, replacement: Option<&Replacement<'_>>) -> Option<String> {
     let overwritten = "overwrites the cluster's values and children with those of the backup";
     let loss = match replacement {
-        Some(replacement) => format!("first deletes the present data of {replacement}"),
+        Some(replacement) => format!("deletes the present data of {replacement}"),
         None if args.drop_messages => {
             format!("deletes all waiting messages and dead letters, and {overwritten}")
         }
         None if args.overwrite => overwritten.to_owned(),
-        None => return Ok(()),
+        None => return None,
     };
     let scope =
-        if args.partition.is_empty() { String::new() } else { format!(" of {}", args.partition.join(", ")) };
-    args.consent.ask(&format!("The restore{scope} {loss}."))
+        if args.partition.is_empty() { String::new() } else { format!("of {} ", args.partition.join(", ")) };
+    Some(format!("{scope}{loss}."))
 }
 
 /// Writes the remaining files of a restore, and finishes the restore.

@@ -11,6 +11,7 @@ use tumen::state::{ClusterState, FORMAT, Imported, KvEntry, KvState};
 use tumen_core::PartitionId;
 
 use super::missing::{Missing, missing_text};
+use super::safety_copy::SafetyCopy;
 use crate::commands::client::{CliError, Client, CommonArgs, encoded_bytes};
 use crate::commands::confirmation::Consent;
 use crate::commands::output::{print_error, print_line};
@@ -52,7 +53,7 @@ pub(crate) enum StateCommand {
         /// File written by an export; `-` for stdin.
         #[arg(value_parser = crate::commands::paths::parser())]
         file: PathBuf,
-        /// Overwrite existing keys. Without this flag nothing is written if any key exists.
+        /// Overwrite existing keys, after a backup of the cluster. Without this flag nothing is written if any key exists.
         #[arg(long)]
         overwrite: bool,
         /// Only check whether any of the keys exists.
@@ -63,6 +64,8 @@ pub(crate) enum StateCommand {
         incomplete: bool,
         #[command(flatten)]
         consent: Consent,
+        #[command(flatten)]
+        copy: SafetyCopy,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -78,10 +81,11 @@ impl StateCommand {
     pub(crate) fn run(&self, client: &Client) -> Result<(), CliError> {
         match self {
             Self::Export { file, no_data, .. } => export(client, file.as_deref(), *no_data),
-            Self::Import { file, overwrite, dry_run, incomplete, consent, common } => {
+            Self::Import { file, overwrite, dry_run, incomplete, consent, copy, common } => {
                 let state = read_state(file, *incomplete)?;
                 if *overwrite {
-                    consent.ask("This overwrites the cluster's values with those of the export.")?;
+                    let loss = "This overwrites the cluster's values with those of the export.";
+                    copy.confirm_and_take(client, consent, loss, file, &[])?;
                 }
                 let done = import(client, &state, *overwrite, *dry_run)?;
                 if state.entries().next().is_none() && !common.json {

@@ -163,10 +163,8 @@ fn change(client: &Client, job: &JobArgs, verb: &str) -> Result<(), CliError> {
 fn remove(client: &Client, args: &JobArgs, is_confirmed: bool) -> Result<(), CliError> {
     let name = &args.name;
     if !is_confirmed {
-        confirmation::require_terminal("--yes")?;
         let job = jobs_text(&[client.get::<Job>(&args.path())?.value]);
-        let prompt = format!("{job}\nType {name} to delete the job and all its saved state");
-        confirmation::ask(&prompt, |typed| typed == name)?;
+        confirmation::ask_for(name, &format!("{job}\nThis deletes the job and all its saved state."))?;
     }
 
     client.waiting_at_least(CHANGE_WITHIN).delete(&args.path())?;

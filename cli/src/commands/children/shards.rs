@@ -123,7 +123,6 @@ fn change(client: &Client, set: &SetArgs, verb: &str) -> Result<(), CliError> {
 
 fn purge(client: &Client, DeleteArgs { yes, set }: &DeleteArgs) -> Result<(), CliError> {
     if !yes {
-        confirmation::require_terminal("--yes")?;
         confirm(client, set, "the saved state of its removed or paused shards, and of their children")?;
     }
 
@@ -136,7 +135,6 @@ fn purge(client: &Client, DeleteArgs { yes, set }: &DeleteArgs) -> Result<(), Cl
 
 fn remove(client: &Client, DeleteArgs { yes, set }: &DeleteArgs) -> Result<(), CliError> {
     if !yes {
-        confirmation::require_terminal("--yes")?;
         confirm(client, set, "the set and all its saved state")?;
     }
 
@@ -149,8 +147,7 @@ fn remove(client: &Client, DeleteArgs { yes, set }: &DeleteArgs) -> Result<(), C
 
 fn confirm(client: &Client, args: &SetArgs, deleted: &str) -> Result<(), CliError> {
     let set = client.get::<ShardSet>(&args.path())?.value;
-    let prompt = format!("{}\nType {} to delete {deleted}", set_text(&set), set.name);
-    confirmation::ask(&prompt, |typed| typed == set.name)
+    confirmation::ask_for(&set.name, &format!("{}\nThis deletes {deleted}.", set_text(&set)))
 }
 
 fn set_text(set: &ShardSet) -> String {

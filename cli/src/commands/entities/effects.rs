@@ -9,7 +9,6 @@ use crate::commands::messages::backlog::{SearchArgs, entity_query, shown, time_u
 use crate::commands::output::{print_line, table};
 
 const HOLD: &str = "/cluster/effects/hold";
-pub(crate) const HELD: &str = "effects are held until `tumen effects release`";
 
 /// Subcommands of `tumen effects`.
 #[derive(Debug, Subcommand)]
@@ -87,9 +86,18 @@ pub(crate) fn held(client: &Client) -> Result<Option<String>, CliError> {
     if !hold.held && !hold.all {
         return Ok(None);
     }
-    let others = if hold.all { "schedules, timers, tasks and " } else { "" };
     let exempt = if hold.projections_released { "; projections run" } else { "" };
-    Ok(Some(format!("{others}{HELD}{exempt}")))
+    Ok(Some(held_text(hold.all) + exempt))
+}
+
+/// Describes a pause of the effects, or of `all` background work.
+pub(crate) fn held_text(all: bool) -> String {
+    let held = "effects are held until `tumen effects release`";
+    if all {
+        format!("schedules, timers, tasks and {held}; calls, sent messages and children still run")
+    } else {
+        held.into()
+    }
 }
 
 /// Returns the first effects, of one entity or of all.

@@ -17,6 +17,8 @@ use crate::commands::output::{print_error, print_line, show, table};
 
 /// Number of keys in one request.
 const PAGE_LEN: u64 = 10_000;
+/// A deletion searches all partitions for the entity's messages.
+const DELETE_WITHIN: Duration = Duration::from_secs(600);
 
 /// Subcommands of `tumen entity`.
 #[derive(Debug, Subcommand)]
@@ -50,12 +52,25 @@ pub(crate) enum EntityCommand {
     ///
     /// This can't be undone. Save the output of `tumen entity show` first. Another version of the application may be able to
     /// read the entity.
+    ///
+    /// If the entity has waiting messages, effects, dead letters or overdue schedules, the command changes nothing until
+    /// you have chosen what happens to them.
     Delete {
         #[command(flatten)]
         entity: EntityArgs,
         /// Delete the entity even if it is readable.
         #[arg(long)]
         force: bool,
+        /// Also drop the entity's waiting messages and effects, and the delayed messages and dead letters from or to it.
+        /// With --force, this works for an entity that is deleted already.
+        #[arg(long)]
+        drop_messages: bool,
+        /// Keep those messages and effects, which then run although the entity is gone.
+        #[arg(long, conflicts_with = "drop_messages")]
+        keep_messages: bool,
+        /// Delete the entity although a run of one of its schedules is overdue.
+        #[arg(long)]
+        skip_overdue: bool,
         #[command(flatten)]
         consent: Consent,
     },
@@ -182,10 +197,19 @@ impl EntityCommand {
             Self::Unreadable { kind, common } => list_unreadable(client, kind, common.json),
             // A state may be nested more deeply than a JSON value can be parsed.
             Self::Show(entity) => show(&client.get::<IgnoredAny>(&path(entity))?, true, |_| String::new()),
-            Self::Delete { entity, force, consent } => {
+            Self::Delete { entity, force, drop_messages, keep_messages, skip_overdue, consent } => {
                 let id = format!("{}/{}", entity.kind, entity.key);
-                consent.ask(&format!("This permanently deletes the entity {id:?} with its reminders."))?;
-                client.delete(&format!("{}?force={force}", path(entity)))?;
+                let messages =
+                    if *drop_messages { ", waiting messages, effects and dead letters" } else { "" };
+                consent.ask(&format!(
+                    "This permanently deletes the entity {id:?} with its reminders{messages}."
+                ))?;
+                let choices = format!(
+                    "drop_messages={drop_messages}&keep_messages={keep_messages}&skip_overdue={skip_overdue}"
+                );
+                client
+                    .waiting_at_least(DELETE_WITHIN)
+                    .delete(&format!("{}?force={force}&{choices}", path(entity)))?;
                 let text = if entity.common.json {
                     serde_json::json!({ "deleted": id }).to_string()
                 } else {

@@ -140,7 +140,11 @@ impl FindArgs {
                 path += &format!("&after={}", encoded(cursor));
             }
 
-            let page = client.get::<Page>(&path)?.value;
+            let response = client.get::<Page>(&path)?;
+            if let Some(caveat) = response.caveat.filter(|_| all.found.is_empty()) {
+                print_error(&caveat);
+            }
+            let page = response.value;
             all.found.extend(page.found);
             all.next = page.next;
             all.denied += page.denied;

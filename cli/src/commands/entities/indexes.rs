@@ -17,7 +17,12 @@ pub(crate) fn of_cluster(client: &Client) -> Result<Vec<IndexStatus>, CliError> 
 
 /// Returns a line for the index, and one for each further entity that blocks its build.
 pub(crate) fn status_lines(index: &IndexStatus) -> Vec<String> {
-    let IndexStatus { kind, name, partitions, ready, .. } = index;
+    let IndexStatus { kind, name, partitions, ready, unchecked, .. } = index;
+    if index.is_ready() && *unchecked > 0 {
+        return vec![format!(
+            "{kind}.{name} is ready, and is being compared with a new build in {unchecked} partitions"
+        )];
+    }
     let Some(reason) = &index.reason else { return vec![format!("{kind}.{name} is ready")] };
 
     let reason = printable(reason);

@@ -81,6 +81,6 @@ fn describe(purge: &ClusterPurge) -> String {
                 .into(),
         );
     }
-    lines.push("not covered: waiting messages and effects, the configuration, backups, logs, and nodes that are not listed".into());
+    lines.push("not covered: the waiting messages and effects of existing entities, the configuration, backups, logs, and nodes that are not listed".into());
     lines.join("\n")
 }

@@ -118,13 +118,12 @@ pub(crate) fn rejoin_cluster(client: &Client, args: &RejoinArgs) -> Result<(), C
 
 /// Asks the user to type the id of the cluster that the node leaves.
 fn confirm(client: &Client) -> Result<(), CliError> {
-    confirmation::require_terminal("--yes")?;
     let id = client.get::<Cluster>("/cluster")?.value.id.unwrap_or_else(|| "yes".into());
     let warning = two_clusters(client)?.unwrap_or_else(|| "The node has detected no other cluster.".into());
-    let prompt = format!(
-        "{warning}\nThe contacted node drops its data and moves its files to `set-aside` in its data directory. Type {id} to continue"
+    let loss = format!(
+        "{warning}\nThe contacted node drops its data and moves its files to `set-aside` in its data directory."
     );
-    confirmation::ask(&prompt, |typed| typed == id)
+    confirmation::ask_for(&id, &loss)
 }
 
 /// Returns the contacted node's warning about another cluster of the same name, with the remedy.

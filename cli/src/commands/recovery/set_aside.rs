@@ -116,10 +116,8 @@ fn remove(client: &Client, args: &RemoveArgs, mut entries: Vec<SetAside>) -> Res
 }
 
 fn confirm(entries: &[SetAside]) -> Result<(), CliError> {
-    confirmation::require_terminal("--yes")?;
-    let prompt =
-        format!("{}\nThis may be the last copy of some writes. Type remove to delete it", list_text(entries));
-    confirmation::ask(&prompt, |typed| typed == "remove")
+    let loss = format!("{}\nThis deletes what may be the last copy of some writes.", list_text(entries));
+    confirmation::ask_for("remove", &loss)
 }
 
 fn summary(entries: &[SetAside]) -> String {

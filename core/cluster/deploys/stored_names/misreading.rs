@@ -68,7 +68,8 @@ impl fmt::Display for Finding {
             Self::Name(Difference::Missing, path) => write!(
                 f,
                 "`{path}` is missing. If you renamed or moved it, keep its place and its stored name, with \
-                 `#[serde(rename = \"{name}\")]` or, for a parameter, `#[was({name})]`. If you removed it, add \
+                 `#[serde(rename = \"{name}\")]` or, for a parameter, `#[was({name})]`. To erase a stored field, \
+                 keep it with `#[serde(default, skip_serializing)]`. To forget the name and keep its data, add \
                  `.removed({path:?})` to the builder.",
                 name = last_name(path),
             ),

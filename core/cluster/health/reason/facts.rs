@@ -108,6 +108,7 @@ impl Reason {
             Self::CertificateExpired { expires_at, .. } => {
                 nodes("certificate_expired").critical().with("expires_at", *expires_at)
             }
+            Self::DataDirTemporary { node } => nodes("data_dir_temporary").on(node),
             Self::HttpConnectionsFull { limit } => nodes("http_connections_full").with("limit", *limit),
             Self::ActorsTroubled { node, trouble, actors, seconds, .. } => {
                 nodes(trouble.code()).on(node).with("actors", *actors).with("seconds", *seconds)

@@ -90,7 +90,10 @@ fn each_other_parameter_is_accepted_or_rejected_by_its_name() {
 #[test]
 fn no_spelling_weakens_the_mode() {
     for (query, mode) in [
-        ("", Mode::Prefer),
+        ("", Mode::VerifyFull),
+        ("host=localhost,::1,/run/postgresql", Mode::Prefer),
+        ("host=localhost,10.0.0.1", Mode::VerifyFull),
+        ("sslmode=prefer", Mode::Prefer),
         ("ssl=true", Mode::Require),
         ("requiressl=1", Mode::Require),
         ("ssl=true&sslmode=verify-ca&sslrootcert=a", Mode::VerifyCa),
@@ -130,10 +133,10 @@ fn variables_supply_what_the_string_lacks() {
     for (query, variables, mode) in [
         ("", "PGSSLMODE=verify-full PGSSLROOTCERT=a", Mode::VerifyFull),
         ("", "PGSSLROOTCERT=system", Mode::VerifyFull),
-        ("sslrootcert=", "PGSSLROOTCERT=system", Mode::Prefer),
+        ("host=localhost&sslrootcert=", "PGSSLROOTCERT=system", Mode::Prefer),
         ("ssl=true", "PGSSLMODE=disable", Mode::Require),
         ("", "PGSSLMODE= PGREQUIRESSL=1", Mode::Require),
-        ("", "PGREQUIRESSL=0", Mode::Prefer),
+        ("host=localhost", "PGREQUIRESSL=0", Mode::Prefer),
         ("sslrootcert=a", "PGSSLMODE=verify-ca PGREQUIRESSL=1", Mode::VerifyCa),
     ] {
         assert_eq!(with_variables(query, variables).unwrap().tls.mode, mode, "{query} {variables}");

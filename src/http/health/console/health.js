@@ -80,6 +80,7 @@ const ADVICE = {
   node_left: "Stop this process, and remove its address from `join` on the other nodes.",
   directory_low: "Delete the kept states of children with `tumen children delete-states`, let them expire with `keep_state_for`, or remove unused metadata.",
   http_connections_full: "Raise `http_connections` and the limit of open files, or add nodes.",
+  data_dir_temporary: "Set `data_dir` to a directory on a volume, or set `memory_only` to accept the loss.",
   certificate_expires: "Replace the node's certificate files before they expire. The node reloads them automatically.",
   certificate_expired: "Replace the node's certificate files. The node reloads them automatically.",
   zones_shared: "Run `tumen rebalance`, or add nodes in other zones.",

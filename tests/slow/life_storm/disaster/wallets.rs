@@ -62,7 +62,9 @@ pub(crate) async fn restore_a_busy_wallet(cluster: &TestCluster) -> Result<(), S
         wallet("ann").transfer("late".to_owned(), TRANSFER_AFTER).await.unwrap();
         sleep(SECOND + SECOND / 100 * cluster.random(50) as u32).await;
 
-        let report = Operator::of(cluster).restore_entity(&backup, "wallet/ann", "drop_messages=true").await;
+        let report = Operator::of(cluster)
+            .restore_entity(&backup, "wallet/ann", "drop_messages=true&skip_overdue=true")
+            .await;
         sleep(SECOND / 4).await;
         is_over.set(true);
         report

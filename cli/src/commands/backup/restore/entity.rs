@@ -13,6 +13,7 @@ use tumen_core::entities::{WORKER_KIND, split_id};
 use tumen_core::partitions::session::keys::owners_of_entity;
 
 use self::report::EntityRestoreReport;
+use super::target::Target;
 use super::waiting_work::read_part;
 use super::{
     RESTART_WITHIN, RestoreArgs, abandoning, check_unfinished, has_entities, post_piece, unfinished,
@@ -37,6 +38,9 @@ const MAY_STILL_RUN: &str = "the restore may still run when its turn comes in th
 
 const NEEDS_CHOICE: &str = "messages or effects may be waiting whose causes the restore would roll back, so a transfer could arrive \
     without its debit. Nothing was changed. --dry-run lists them. --drop-messages drops them, and --keep-messages delivers them";
+
+const NEEDS_OVERDUE_CHOICE: &str = "the backup has an overdue schedule that would never run. Nothing was changed. --dry-run lists \
+    it. --run-overdue runs it, although it may have run already, and --skip-overdue drops it";
 
 /// The lines that a backup has of one entity.
 #[derive(Default)]
@@ -80,7 +84,10 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let continues = check_unfinished(client, &begin, args)?;
     let pauses = continues || len > AT_ONCE_LEN;
 
-    let overdue = format!("run_overdue={}", args.run_overdue);
+    let target = Target::new(client, archive, &begin, args)?;
+    target.check_origin()?;
+
+    let overdue = format!("run_overdue={}&skip_overdue={}", args.run_overdue, args.skip_overdue);
     if args.dry_run {
         let report = found.send(client, &[], None, &format!("check=true&{overdue}"))?;
         return report.print(archive, id, args);
@@ -88,8 +95,14 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
 
     // The node checks this again while it holds the entity. Checking first spares the question and the pause.
     let has_chosen = args.drop_messages || args.keep_messages;
-    if !has_chosen && found.send(client, &[], None, &format!("check=true&{overdue}"))?.needs_choice() {
-        return Err(CliError::Backup(NEEDS_CHOICE.into()));
+    if !has_chosen || !(args.run_overdue || args.skip_overdue) {
+        let report = found.send(client, &[], None, &format!("check=true&{overdue}"))?;
+        if !has_chosen && report.needs_choice() {
+            return Err(CliError::Backup(NEEDS_CHOICE.into()));
+        }
+        if !args.skip_overdue && report.drops_schedule() {
+            return Err(CliError::Backup(NEEDS_OVERDUE_CHOICE.into()));
+        }
     }
 
     let drops = if args.drop_messages {
@@ -98,7 +111,7 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
         ""
     };
     let pause = if pauses { " The entity is large, so the whole application pauses meanwhile." } else { "" };
-    args.consent.ask(&format!("The restore replaces {id} by its state in the backup.{drops}{pause}"))?;
+    target.confirm(Some(&format!("replaces {id} by its state in the backup.{drops}{pause}")))?;
 
     let options =
         format!("{overdue}&drop_messages={}&keep_messages={}", args.drop_messages, args.keep_messages);
@@ -214,7 +227,7 @@ impl Found {
             self.keys.iter().cloned().partition(protects_message);
         if let Err(reason) = self.send(client, &[], Some(&first_keys), &format!("{first}&{query}")) {
             // The entity is unchanged, unless an earlier command has written a part of it.
-            if needs_choice(&reason) && !continues {
+            if missing_choice(&reason).is_some() && !continues {
                 end_pause(client, &query)?;
             }
             return Err(explain_choice(reason));
@@ -241,11 +254,15 @@ fn end_pause(client: &Client, query: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-fn needs_choice(error: &CliError) -> bool {
-    matches!(error, CliError::Rejected(reason) if reason.code == "messages_waiting")
+/// Explains an error that asks for a choice. The node names the parameters of its route, and the operator needs the flags.
+fn missing_choice(error: &CliError) -> Option<&'static str> {
+    match error {
+        CliError::Rejected(reason) if reason.code == "messages_waiting" => Some(NEEDS_CHOICE),
+        CliError::Rejected(reason) if reason.code == "schedules_overdue" => Some(NEEDS_OVERDUE_CHOICE),
+        _ => None,
+    }
 }
 
-/// The node's error names the parameters of its route, and the operator needs the flags.
 fn explain_choice(error: CliError) -> CliError {
-    if needs_choice(&error) { CliError::Backup(NEEDS_CHOICE.into()) } else { error }
+    missing_choice(&error).map_or(error, |text| CliError::Backup(text.into()))
 }

@@ -115,9 +115,8 @@ fn path(id: &str) -> String {
 
 /// Shows what would be abandoned, and asks the user to type `word`.
 fn confirm(previews: &[LossPreview], word: &str) -> Result<(), CliError> {
-    confirmation::require_terminal("--yes")?;
     let losses: String = previews.iter().map(|preview| preview_text(preview) + "\n").collect();
-    confirmation::ask(&format!("{losses}Type {word} to accept this"), |typed| typed == word)
+    confirmation::ask_for(word, losses.trim_end())
 }
 
 fn dry_run_text(previews: &[LossPreview]) -> String {

@@ -48,6 +48,11 @@ impl EntityRestoreReport {
         waiting.any(|it| it.fate.needs_choice()) || !self.unanswered.is_empty()
     }
 
+    /// Returns whether an overdue schedule would never run.
+    pub(super) fn drops_schedule(&self) -> bool {
+        self.schedules.iter().any(|it| it.fate == "never_runs")
+    }
+
     pub(super) fn print(&self, archive: &Archive, id: &str, args: &RestoreArgs) -> Result<(), CliError> {
         let Self { overdue, schedules, pending, unknown, unanswered, has_unknown_keys } = self;
         if *has_unknown_keys {
@@ -84,6 +89,8 @@ impl EntityRestoreReport {
             "is restored"
         } else if self.needs_choice() && !args.drop_messages && !args.keep_messages {
             "can be restored with --drop-messages or --keep-messages; nothing was changed"
+        } else if self.drops_schedule() && !args.skip_overdue {
+            "can be restored with --run-overdue or --skip-overdue; nothing was changed"
         } else {
             "can be restored; nothing was changed"
         };
