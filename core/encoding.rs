@@ -55,6 +55,20 @@ pub const NONE: &[u8] = &[tag::NONE];
 /// fits into the 2 MiB stack of a thread.
 pub const DEPTH_MAX: u16 = 512;
 
+/// Returns false if an encoded value certainly has no NaN and no infinity. That is much faster than decoding it.
+pub fn may_have_non_finite(encoded: &[u8]) -> bool {
+    let begins_with_one = |rest: &[u8]| match rest {
+        [tag::F32, bits @ ..] => {
+            bits.first_chunk().is_some_and(|bits| !f32::from_le_bytes(*bits).is_finite())
+        }
+        [tag::F64, bits @ ..] => {
+            bits.first_chunk().is_some_and(|bits| !f64::from_le_bytes(*bits).is_finite())
+        }
+        _ => false,
+    };
+    (0..encoded.len()).any(|at| begins_with_one(&encoded[at..]))
+}
+
 /// True for the elements of a `Vec<u8>`, which serde passes one by one. They need not be `'static`, so only their name tells.
 /// It only selects the faster of two ways to the same result, and the compiler evaluates it.
 #[inline]

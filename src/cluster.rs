@@ -32,10 +32,10 @@ pub use tumen_core::{
 pub use crate::node::api::configuration::ClusterConfig;
 #[doc(inline)]
 pub use crate::node::configuration::cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent};
-pub use crate::node::deploys::rewrites::Unknown;
 #[doc(inline)]
 pub use crate::node::health::cluster_event::{
     ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
 };
 #[doc(inline)]
 pub use crate::node::topics::subscription::AssignmentsUpdated;
+pub use crate::stored_state::rewriting::Unknown;

@@ -38,7 +38,7 @@ mod handlers;
 pub(crate) mod indexes;
 mod kept_decoded;
 mod registration_error;
-pub(crate) mod rewrite;
+mod rewrite;
 mod state;
 pub(crate) mod traits;
 

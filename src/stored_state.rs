@@ -1,5 +1,8 @@
 //! Encoding of complete states, including those that an earlier version of the application has stored.
 
+pub(crate) mod replay_memory;
+pub(crate) mod rewriting;
+
 use std::cell::Cell;
 
 use bytes::Bytes;

@@ -184,7 +184,7 @@ mod outside_changes;
 mod replicated;
 mod replies;
 mod state_machine;
-pub(crate) mod unknown;
+mod unknown;
 mod whole_state;
 pub(crate) mod worker_ref;
 

@@ -7,7 +7,7 @@ use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::indexes::requests::{CHECK, FIND};
 use tumen_core::entities::messages::requests::{
     BACKLOG, CONSISTENT_SNAPSHOT, COUNT_RECEIVED, COUNT_SENT, DELIVER, DROP_ALL, DROP_DELAYED, LIST,
-    LIST_DELAYED, LIST_EFFECTS, ORDER, SEND,
+    LIST_DELAYED, LIST_EFFECTS, LIST_OWNERS, ORDER, SEND,
 };
 use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{CALL, COUNT, EXPORT, GET, QUERY, RESTORE, SCAN, WAITERS};
@@ -19,7 +19,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use super::worker::DuplicateHandling;
 
 /// The requests to a partition's entities that need no client session, because they only read or are safe to retry.
-pub const ENTITY_QUERIES: [MessageId; 22] = [
+pub const ENTITY_QUERIES: [MessageId; 23] = [
     QUERY,
     GET,
     SCAN,
@@ -28,6 +28,7 @@ pub const ENTITY_QUERIES: [MessageId; 22] = [
     EXPORT,
     LIST_DELAYED,
     LIST_EFFECTS,
+    LIST_OWNERS,
     FIND,
     DELIVER,
     BACKLOG,

@@ -61,7 +61,7 @@ impl EntityHost {
         let needs_turn = match step {
             Step::Hold { token, .. } => !self.is_held(&entity, token),
             Step::Replace { hold, .. } => hold.is_none() && self.active.is_busy(&entity),
-            Step::Search | Step::Drop(_) | Step::Release(_) => false,
+            Step::Search | Step::Drop(_) | Step::DropAll(_) | Step::Release(_) => false,
         };
         if !needs_turn {
             return self.restore_entity(delivery);
@@ -144,7 +144,7 @@ impl EntityHost {
                 }
                 replaced?;
             }
-            Step::Drop(_) => {
+            Step::Drop(_) | Step::DropAll(_) => {
                 found.retain(|(it, _)| it.fate == Fate::RolledBack);
                 for (it, _) in &mut found {
                     it.fate = if self.may_have_run(it) { Fate::DroppedAfterAttempt } else { Fate::Dropped };
@@ -237,7 +237,11 @@ impl EntityHost {
 
             let running = self.active.get(message.to).and_then(|receiver| receiver.running.as_ref());
             let is_taken = matches!(running, Some(Cause::SentMessage(taken)) if taken.number == number);
-            found.fate = backup.judge(&found, is_taken);
+            found.fate = if matches!(step, Step::DropAll(_)) {
+                found.fate_if_unwanted(is_taken)
+            } else {
+                backup.judge(&found, is_taken)
+            };
             all.push((found, bytes));
         }
         Ok(all)

@@ -41,8 +41,8 @@ pub enum WriteStateError {
     ForeignCollection,
     /// It would lose data that only another version of the application knows.
     #[error(
-        "{0}; deploy the version that wrote this data, or raise STATE_VERSION to drop it from the state; an item \
-         drops a field that it declares with #[serde(default, skip_serializing)]"
+        "{0}; deploy the version that wrote this data, or erase the data with `tumen kinds rewrite KIND \
+         --drop-unknown-fields`"
     )]
     LosesUnknownData(Box<dyn std::error::Error + Send + Sync>),
     /// Its own type can't decode it.

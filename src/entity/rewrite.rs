@@ -3,7 +3,6 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use tumen_actors::table::{Table, TableError};
 use tumen_core::encoding::{self, Rewrite};
 use tumen_core::partitions::reject_reason::runtime_rejection;
@@ -13,18 +12,10 @@ use tumen_core::table::{CollectionId, Row};
 
 use super::state::Surplus;
 use crate::collections::binding::CollectionTypes;
-use crate::node::deploys::rewrites::Unknown;
+use crate::stored_state::rewriting::{RewritePage, Unknown};
 
 /// Length of the items after which a page ends, in bytes.
 const PAGE_LEN: usize = 256 << 10;
-
-/// The request for one page. The reply is the next `after`, or `None` at the end.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct RewritePage {
-    pub(crate) unknown: Unknown,
-    /// The collection and the key of the last item that was rewritten.
-    pub(crate) after: Option<([u8; 16], Bytes)>,
-}
 
 /// Handles a [`RewritePage`]. The state is rewritten when it is encoded, as after any handler.
 pub(super) async fn rewrite_page(

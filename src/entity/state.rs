@@ -23,7 +23,7 @@ use crate::collections::entity_copy::EntityCopy;
 use crate::collections::unknown::{ChangedItems, SeenItems};
 use crate::error::Error;
 use crate::json::untyped;
-use crate::node::deploys::rewrites::Unknown;
+use crate::stored_state::rewriting::Unknown;
 use crate::stored_state::{Reading, StoredState, decode_state};
 
 /// A longer state is compared with its type's reading of it only if the reader has noticed something unknown. The comparison

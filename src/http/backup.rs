@@ -105,6 +105,8 @@ pub(super) struct Contents {
     settings: shapes::BackupSettings,
     #[serde(flatten)]
     names: shapes::BackupNames,
+    #[serde(flatten)]
+    earlier: shapes::EarlierIds,
 }
 
 pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Contents>, ErrorResponse> {
@@ -148,6 +150,9 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
         support,
         settings,
         names,
+        earlier: shapes::EarlierIds {
+            earlier_ids: runtime.earlier_clusters().iter().map(ToString::to_string).collect(),
+        },
     }))
 }
 

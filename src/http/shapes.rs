@@ -55,8 +55,8 @@ pub use crate::reports::views::{NodeView, NodeViews, RecentCalls};
 pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
     BackupContents, BackupKind, BackupNames, BackupSettings, BeginRestore, Cleared, CompleteBackup,
-    ConsistentSnapshot, EndOfRecords, KeptByKind, LastBackup, RestoreMissing, RestoreStage, RestoreStatus,
-    RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,
+    ConsistentSnapshot, EarlierIds, EndOfRecords, KeptByKind, LastBackup, RestoreMissing, RestoreStage,
+    RestoreStatus, RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,
 };
 pub use catching_up::{CatchingUp, NodeCatchUp};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};

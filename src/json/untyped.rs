@@ -41,6 +41,10 @@ fn choose_form(
     plain: Option<Vec<u8>>,
     encoded: Result<Vec<u8>, encoding::Error>,
 ) -> Result<Vec<u8>, JsonError> {
+    let plain = match plain {
+        Some(json) if !encoded.as_deref().is_ok_and(encoding::may_have_non_finite) => return Ok(json),
+        plain => plain,
+    };
     let untyped = encoded.and_then(|encoded| encoding::decode::<Untyped>(&encoded));
     match plain {
         Some(json) if !untyped.as_ref().is_ok_and(Untyped::has_non_finite) => Ok(json),

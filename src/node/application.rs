@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::json::JsonInterface;
 use crate::limits::Limit;
 use crate::message::table::MessageEntry;
-use crate::worker::unknown::ReplayMemory;
+use crate::stored_state::replay_memory::ReplayMemory;
 
 pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.

@@ -21,10 +21,10 @@ mod without_entities {
 
     use crate::entity_kinds::OwnKinds;
     use crate::error::{Error, Result};
-    use crate::node::deploys::rewrites::Unknown;
     use crate::node::membership::cluster_client::ClusterClient;
     use crate::node::workers::message_names::MessageSender;
     use crate::node::workers::partition_client::PartitionClient;
+    use crate::stored_state::rewriting::Unknown;
 
     pub(crate) struct EntityParts;
 

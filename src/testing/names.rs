@@ -10,11 +10,11 @@ use tumen_core::cluster::deploys::stored_names::{
 
 use crate::{Builder, Node};
 
-/// Checks that the program would start on the data of its earlier versions, so that a renamed field, parameter, kind or job
+/// Checks that the program would start on the data of its earlier versions, so that a renamed field, method, parameter, kind or job
 /// fails a test instead of a deploy.
 ///
 /// `file` is the record of those versions. This function creates it, and adds each version that passes. Commit the file with
-/// your code. The check assumes that every kind and every job has data.
+/// your code. The check assumes that every kind and every job has data, and that every method has stored messages.
 ///
 /// ```no_run
 /// # fn application(node: tumen::Builder) -> tumen::Builder { node }
@@ -43,12 +43,13 @@ fn update(program: &ProgramNames, file: &Path) -> Result<(), String> {
     };
     check(program, &stored).map_err(|reason| {
         format!(
-            "this program would not start on the data of its earlier versions: {reason}\nIf the last version in {path} \
+            "this program doesn't fit the data of its earlier versions: {reason}\nIf the last version in {path} \
              was never deployed, restore the file from the version that was"
         )
     })?;
 
     let mut record = stored.clone();
+    record.retain(|root| !is_missing_method(program, root));
     record.add_types(program);
     record.add_work(program);
     if record == stored {
@@ -75,7 +76,24 @@ fn check(program: &ProgramNames, record: &NameRecord) -> Result<(), String> {
 
     let types = TypeHistory { record: record.clone(), stored, running: kinds, ..TypeHistory::default() };
     let work = WorkHistory { had: record.work().clone(), stored: record.work().clone() };
-    program.check_types(&types).and_then(|()| program.check_work(&work)).map_err(|err| err.to_string())
+    program.check_types(&types).and_then(|()| program.check_work(&work)).map_err(|err| err.to_string())?;
+
+    // A cluster starts without a method, because its messages only wait.
+    let mut missing = record.roots().filter(|root| is_missing_method(program, root));
+    let Some(Root { label, .. }) = missing.find(|root| !program.removed.contains(&root.label)) else {
+        return Ok(());
+    };
+    let name = label.rsplit('.').next().unwrap_or_default();
+    Err(format!(
+        "the method `{label}` is missing, so its stored messages and schedules would fail. If you renamed it, add \
+         `#[was({name})]`. If nothing calls, sends or schedules it any more, add `.removed({label:?})` to the builder."
+    ))
+}
+
+/// Returns whether a root is a method that the program doesn't have, of a kind that it has.
+fn is_missing_method(program: &ProgramNames, root: &Root) -> bool {
+    let own = || program.types.iter().map(|(own, _)| own);
+    root.usage == Usage::Message && own().any(|own| own.owner == root.owner) && own().all(|own| own != root)
 }
 
 /// Returns the entities and workers that have a root with such a usage.

@@ -21,12 +21,13 @@ use tumen_core::{Epoch, NodeName, PartitionId};
 
 use super::handle::Handle;
 use super::outside_changes::OutsideChanges;
-use super::unknown::{ReplayMemory, UnknownData};
+use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::message::plain::{ReplyWay, take_message};
 use crate::message::{AnyHandler, Message};
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
+use crate::stored_state::replay_memory::ReplayMemory;
 use crate::tasks::{link_methods, task_methods};
 use crate::timers::{Checkpoint, Timers};
 

@@ -47,7 +47,8 @@ use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
 use crate::methods::describe_route;
 use crate::node::Application;
 use crate::node::deploys::program_types::TypeForm;
-use crate::node::deploys::rewrites::{Unknown, rewrite_id};
+use crate::node::deploys::rewrites::rewrite_id;
+use crate::stored_state::rewriting::Unknown;
 
 /// Handles a message of one type without changing the worker.
 pub(super) type RespondToQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;

@@ -33,7 +33,7 @@ use super::kv::values::Values;
 use super::merge::MergeFunction;
 use super::outside_changes::OutsideChanges;
 use super::replicated::Replicated;
-use super::unknown::{ReplayMemory, UnknownData};
+use super::unknown::UnknownData;
 use crate::error::Error;
 use crate::message::decode;
 use crate::message::pieces::is_piece;
@@ -41,6 +41,7 @@ use crate::message::table::{MessageEntry, SortedMessages, find_message};
 use crate::node::deploys::program_types::TypeForm;
 use crate::node::{Application, NodeCell};
 use crate::schema::names::TypeProbe;
+use crate::stored_state::replay_memory::ReplayMemory;
 use crate::stored_state::{Reading, StoredState, with_encoding};
 
 /// Converts a kind of replicated worker into an untyped value.

@@ -9,7 +9,6 @@
 //! | anything else | continue until the replay is too long, except those that [could overwrite it](UnknownTypes) |
 //! | in a state that is too large to search | are rejected |
 
-mod memory;
 mod own_format;
 
 use bytes::Bytes;
@@ -18,10 +17,10 @@ use tumen_core::encoding::{self, Encoding, TypedEncoding, UnknownTypes};
 use tumen_core::partitions::entry::Change;
 use tumen_core::table::Payload;
 
-pub(crate) use self::memory::ReplayMemory;
 use super::any_state::AnyState;
 use super::replicated::Replicated;
 use super::whole_state::Pieces;
+use crate::stored_state::replay_memory::{ReplayMemory, memory_of};
 use crate::stored_state::{Reading, with_encoding};
 
 /// Length of a state up to which its unknown data is located, in bytes. That takes about 30 times as much memory.
@@ -292,8 +291,4 @@ fn has_unnoticed_data(worker: &dyn AnyState, stored: &[u8]) -> bool {
     let Ok(TypedEncoding { bytes: known, .. }) = worker.encode_with_types() else { return false };
     encoding::may_have_unknown(stored, &known, worker.rewrite())
         && (stored.len() > SEARCHED_LEN_MAX || encoding::has_unknown(stored, &known, worker.rewrite()))
-}
-
-const fn memory_of(change: &[u8]) -> usize {
-    size_of::<Change>() + change.len()
 }

@@ -26,7 +26,7 @@ use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup};
 use crate::message::pieces::MARK;
-use crate::node::deploys::rewrites::Unknown;
+use crate::stored_state::rewriting::Unknown;
 
 /// Length of the part of a state that one piece contains, in bytes.
 const PIECE_LEN: usize = 128 << 10;

@@ -215,8 +215,6 @@ async fn missing_names(node: &Node) -> Vec<Error> {
         node.registered("", 1).unwrap_err(),
         node.which_children("", 1).unwrap_err(),
         node.count_children().unwrap_err(),
-        node.cluster_config().value("limit").unwrap_err(),
-        node.cluster_config().values("").unwrap_err(),
     ]
 }
 
@@ -268,6 +266,11 @@ async fn each_response_names_the_arbiter_first_on_members_and_on_a_new_pod() {
         assert!(node.health().reasons[0].to_string().starts_with(CAUSE), "{:?}", node.health().reasons);
     }
     assert_refused(&cluster, new, &CONFIG_MISSES, CAUSE).await;
+    let node = cluster.node(new);
+    let config = node.cluster_config();
+    for error in [config.value("limit").unwrap_err(), config.values("").unwrap_err()] {
+        assert!(error.to_string().starts_with(CAUSE), "{error:?}");
+    }
 
     // The members keep their leader, and with it the configuration.
     for member in 0..new {

@@ -39,6 +39,15 @@ impl Customer {
         (0..count).try_for_each(|_| cx.send_to_after::<Self>(friend.clone(), HOUR).welcome())
     }
 
+    #[http]
+    fn complain(&mut self) -> Result<()> {
+        if IS_MAIL_DOWN.get() {
+            return Err(Error::failed("the mail server is down"));
+        }
+        self.visit();
+        Ok(())
+    }
+
     fn plan_visit(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         cx.schedule_once("visit", 5 * SECOND).visit()
     }
@@ -102,6 +111,22 @@ async fn a_deletion_changes_nothing_until_the_operator_drops_the_waiting_work() 
     assert_eq!(mails(&cluster).await, 0);
     assert!(!is_stored(&cluster).await);
     assert_eq!(delete(&cluster, "&drop_messages=true").await.0, 404);
+}
+
+#[tokio::test]
+async fn the_messages_that_wait_for_a_deleted_entity_do_not_bring_it_back() {
+    let cluster = start().await;
+    cluster.node(0).entity::<Customer>("ann").visit().await.unwrap();
+    // The second one waits behind the first, which keeps failing.
+    for _ in 0..2 {
+        assert_eq!(http(&cluster, 0, "POST /entities/customer/ann/complain?send=true", &[], "").await.0, 202);
+    }
+    sleep(SECOND).await;
+
+    assert_eq!(delete(&cluster, "").await.0, 409);
+    assert_eq!(delete(&cluster, "&drop_messages=true").await, (204, String::new()));
+    assert_eq!(mails(&cluster).await, 0);
+    assert!(!is_stored(&cluster).await);
 }
 
 #[tokio::test]

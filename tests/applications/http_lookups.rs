@@ -112,12 +112,15 @@ async fn parameters_select_order_and_continue() {
         let response = find(&cluster, lookup, TOKEN).await;
         assert_eq!((response.0, &*keys(&response.1)), (status, expected), "{lookup}: {response:?}");
     }
-    assert_eq!(find(&cluster, "due/count?from=0", TOKEN).await.1, json!({ "count": 4 }));
+    assert_eq!(find(&cluster, "due/count?from=0", TOKEN).await.1, json!({ "count": 4, "is_checked": true }));
 
     let (_, first) = find(&cluster, "customer?limit=4", TOKEN).await;
     let (_, last) =
         find(&cluster, &format!("customer?after={}", first["next"].as_str().unwrap()), TOKEN).await;
-    assert_eq!(last, json!({ "found": [{ "key": "c", "value": ["ann & co", 7] }], "next": null }));
+    assert_eq!(
+        last,
+        json!({ "found": [{ "key": "c", "value": ["ann & co", 7] }], "next": null, "is_checked": true })
+    );
 
     let (_, description) = get(&cluster, "/openapi.json", TOKEN).await;
     assert_eq!(description["paths"].get("/indexes/invoice/due"), None);
@@ -188,7 +191,7 @@ async fn a_page_has_the_reply_or_the_error_of_each_query() {
         { "key": "b", "value": ["ann", -5], "error": error },
         { "key": "a", "value": ["ann", 30], "reply": 20 },
     ]);
-    assert_eq!(page, json!({ "found": found, "next": null, "refused": 0 }));
+    assert_eq!(page, json!({ "found": found, "next": null, "is_checked": true, "refused": 0 }));
 
     for (lookup, status) in [
         ("due/query/reader", 200),
@@ -217,7 +220,7 @@ async fn a_hook_that_admits_only_the_lookup_opens_no_query() {
     let cluster = start(|node| office(node).authorize(reads).allow_lookups()).await;
 
     let (_, page) = find(&cluster, "customer/query/reader?value=ann", ANN).await;
-    assert_eq!(page, json!({ "found": [], "next": null, "refused": 2 }));
+    assert_eq!(page, json!({ "found": [], "next": null, "is_checked": true, "refused": 2 }));
     assert_eq!(keys(&find(&cluster, "customer/query/reader?value=ann", TOKEN).await.1), "ba");
 }
 
@@ -252,7 +255,10 @@ async fn the_hook_decides_on_each_entity_and_a_changed_one_is_left_out() {
         { "key": "a", "value": ["ann", 30], "reply": "the owner" },
         { "key": "c", "value": ["ann & co", 7], "reply": "ann" },
     ]);
-    assert_eq!(find(&cluster, &lookup, ANN).await.1, json!({ "found": found, "next": null, "refused": 0 }));
+    assert_eq!(
+        find(&cluster, &lookup, ANN).await.1,
+        json!({ "found": found, "next": null, "is_checked": true, "refused": 0 })
+    );
 
     let (status, refusal) = find(&cluster, &lookup, ("cookie", "user=unknown")).await;
     assert!(status == 503 && !refusal.to_string().contains("password"), "{refusal}");

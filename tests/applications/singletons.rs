@@ -1,6 +1,6 @@
 //! Singletons run once and keep their saved state, through deploys and losses.
 
-mod application;
+pub(crate) mod application;
 mod deploys;
 mod pauses;
 mod saved;

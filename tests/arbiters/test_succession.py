@@ -180,6 +180,24 @@ class Succession(unittest.TestCase):
             self.assertNotIn("restore_unfinished", pod.reasons())
         wait_for("the restored child", lambda: pods[0].command("children echo child hello"))
 
+    def test_a_backup_stays_its_own_after_all_pods_were_replaced(self):
+        pod = self.start_pod(0)
+        pod.wait_until_ready()
+        pod.command("children start child")
+        backup = f"{self.cluster}-backup"
+        pod.command(f"backup {backup}")
+        first_id = pod.request("/backup")["id"]
+
+        pod.process.terminate()
+        pod.process.wait()
+        pod.start()
+        pod.wait_until_ready()
+        wait_for("the child", lambda: pod.command("children echo child hello"))
+        self.assertNotEqual(pod.request("/backup")["id"], first_id)
+
+        pod.command(f"restore {backup} --replace --yes")
+        self.assertFalse(pod.request("/cluster/effects/hold")["held"])
+
     def count_children_in_backup(self, pod, backup):
         pod.command(f"backup {backup}")
         pod.command(f"backup {backup} --check")

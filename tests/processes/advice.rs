@@ -145,7 +145,13 @@ fn the_advised_commands_end_the_troubles_of_sets_and_indexes() {
             continue;
         }
         done.push(command);
-        let destructive = ["shards remove", "entity delete", "children stop", "children delete-states"];
+        let destructive = [
+            "shards remove",
+            "singletons remove",
+            "entity delete",
+            "children stop",
+            "children delete-states",
+        ];
         let consent = if destructive.iter().any(|it| command.starts_with(it)) { " --yes" } else { "" };
         let line = command.replace("KIND KEY", "note poison").replace("KIND", "job") + consent;
         host.tumen(&line).unwrap_or_else(|err| panic!("{line}: {err}\n{advice}"));

@@ -200,20 +200,16 @@ fn a_backup_of_a_later_program_is_rejected_before_anything_is_deleted() {
 
     let cluster = Apps::start_with(1, 2, |_, _| {});
     cluster.ask("deposit ann early");
-    cluster.refuse(&["restore", &backup, "--replace", "--dry-run"], "cannot read the entity \"account/ann\"");
-    cluster.refuse(&["restore", &backup, "--replace", "--yes"], "--unreadable");
-    let printed = cluster.run(&["restore", &backup, "--replace", "--dry-run", "--unreadable"]);
+    let id = later.cluster_id();
+    let replace = |options: &[&'static str]| {
+        [&["restore", &backup, "--replace", "--from-cluster", &id], options].concat()
+    };
+    cluster.refuse(&replace(&["--dry-run"]), "cannot read the entity \"account/ann\"");
+    cluster.refuse(&replace(&["--yes"]), "--unreadable");
+    let printed = cluster.run(&replace(&["--dry-run", "--unreadable"]));
     assert_has(&printed, "the program doesn't have the entity coupon");
     assert_eq!(cluster.ask("show ann"), "1 with 0 lines");
-    cluster.run(&[
-        "restore",
-        &backup,
-        "--replace",
-        "--yes",
-        "--unreadable",
-        "--from-cluster",
-        &later.cluster_id(),
-    ]);
+    cluster.run(&replace(&["--yes", "--unreadable"]));
 }
 
 #[test]

@@ -83,13 +83,13 @@ fn a_backup_is_restored_into_a_cluster_with_other_partitions_during_writes() {
 
     // A restore overwrites existing data only with `--overwrite`.
     assert_eq!(into.nodes[0].ask("add busy 5"), (busy + 5).to_string());
-    let (done, _, printed_errors) = into.tumen(&["restore", dir]);
+    let id = manifest["id"].as_str().unwrap();
+    let (done, _, printed_errors) = into.tumen(&["restore", dir, "--from-cluster", id]);
     assert!(
         !done && printed_errors.contains("is not empty") && printed_errors.contains("carts"),
         "{printed_errors}"
     );
     assert_eq!(into.nodes[0].ask("add busy 0"), (busy + 5).to_string());
-    let id = manifest["id"].as_str().unwrap();
     let (done, printed, printed_errors) =
         into.tumen(&["restore", dir, "--overwrite", "--yes", "--from-cluster", id]);
     assert!(done && printed.contains("0 of config"), "{printed}{printed_errors}");

@@ -18,6 +18,7 @@ const KEYS: u8 = 8;
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Old {
+    id: u8,
     count: u64,
     removed: u32,
     #[serde(alias = "amount")]
@@ -41,6 +42,7 @@ enum OldStatus {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct New {
+    id: u8,
     count: u64,
     added: String,
     #[serde(alias = "balance")]
@@ -98,16 +100,24 @@ const SLOTS: [&str; 5] = ["/field", "/list/0", "/map/key", "/option", "/payload/
 
 impl<T: Item> Places<T> {
     fn of(json: &str) -> Self {
-        let item: T = serde_json::from_str(json).unwrap();
-        let list = vec![item.clone()];
-        let map = [("key".into(), item.clone())].into();
-        Self { field: item.clone(), list, map, option: Some(item.clone()), payload: Some(Ok(item)) }
+        // An edited struct keeps its unknown data only if it has an id.
+        let item = |id: u8| {
+            let mut fields: Value = serde_json::from_str(json).unwrap();
+            fields["id"] = json!(id);
+            serde_json::from_value::<T>(fields).unwrap()
+        };
+        let map = [("key".into(), item(3))].into();
+        Self { field: item(1), list: vec![item(2)], map, option: Some(item(4)), payload: Some(Ok(item(5))) }
+    }
+
+    fn counts(&mut self) -> impl Iterator<Item = &mut u64> {
+        let Self { field, list, map, option, payload } = self;
+        let items = list.iter_mut().chain(map.values_mut()).chain(option).chain(payload.iter_mut().flatten());
+        items.chain([field]).map(Item::count)
     }
 
     fn count(&mut self) {
-        let Self { field, list, map, option, payload } = self;
-        let items = list.iter_mut().chain(map.values_mut()).chain(option).chain(payload.iter_mut().flatten());
-        items.chain([field]).for_each(|item| *item.count() += 1);
+        self.counts().for_each(|count| *count += 1);
     }
 }
 
@@ -148,6 +158,7 @@ struct ByKey<T>(BTreeMap<String, Places<T>>);
 enum Change<T> {
     Put(String, Places<T>),
     Count(String),
+    ResetCounts(String),
 }
 
 impl<T: Item> Worker for ByKey<T> {
@@ -161,13 +172,24 @@ impl<T: Item> Replicated for ByKey<T> {
         match change {
             Change::Put(key, places) => drop(self.0.insert(key, places)),
             Change::Count(key) => self.0.entry(key).or_default().count(),
+            Change::ResetCounts(key) => self.0.entry(key).or_default().counts().for_each(|count| *count = 0),
+        }
+    }
+}
+
+impl<T: Item> ByKey<T> {
+    /// A worker rejects a whole value that could overwrite unknown data, but still accepts an operation.
+    fn put_or(&mut self, cx: &mut Context<Self>, put: Change<T>, operation: Change<T>) -> Result<()> {
+        match cx.commit(self, put) {
+            Err(err) if err.to_string().contains("--drop-unknown-fields") => cx.commit(self, operation),
+            committed => committed,
         }
     }
 }
 
 impl<T: Item> Handle<Set> for ByKey<T> {
     async fn handle(&mut self, Set(key, json): Set, cx: &mut Context<Self>) -> Result<()> {
-        cx.commit(self, Change::Put(key, Places::of(&json)))
+        self.put_or(cx, Change::Put(key.clone(), Places::of(&json)), Change::ResetCounts(key))
     }
 }
 
@@ -176,8 +198,10 @@ impl<T: Item> Handle<Count> for ByKey<T> {
     async fn handle(&mut self, Count(key): Count, cx: &mut Context<Self>) -> Result<()> {
         let mut places = self.0[&key].clone();
         places.count();
-        let is_operation = places.field.count().is_multiple_of(3);
-        cx.commit(self, if is_operation { Change::Count(key) } else { Change::Put(key, places) })
+        if places.field.count().is_multiple_of(3) {
+            return cx.commit(self, Change::Count(key));
+        }
+        self.put_or(cx, Change::Put(key.clone(), places), Change::Count(key))
     }
 }
 

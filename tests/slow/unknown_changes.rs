@@ -268,8 +268,9 @@ async fn a_large_state_keeps_unknown_fields_and_rejects_changes() {
         waste(&cluster, wasted).await.unwrap();
         deploy(&cluster, old::register).await;
         assert_fails(commit(&cluster, STORE_TIP).await, "could overwrite");
+        assert!(is_in_health(&cluster).await);
         // In a change, the field is found however large the state is, so other changes continue.
-        assert_eq!(is_in_health(&cluster).await, wasted > 0);
+        assert_eq!(waste(&cluster, 1).await.is_err(), wasted > 0);
         assert_eq!(read(&cluster).await, r#"0 {"ann":{"amount":10}}"#);
 
         // The only replica is then one that the old version has passed on.

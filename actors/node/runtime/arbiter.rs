@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
+use tumen_core::ids::ClusterId;
 use tumen_core::time::UnixMillis;
 
 use super::Runtime;
@@ -22,6 +23,13 @@ impl Runtime {
     /// Returns whether this node reaches its majority, and runs no actors because the arbiter's record was not renewed.
     pub fn is_paused_by_arbiter(&self) -> bool {
         is_paused(&self.parts)
+    }
+
+    /// Returns the clusters whose data this one has taken over through the arbiter, as far as its record lists them.
+    pub fn earlier_clusters(&self) -> Vec<ClusterId> {
+        let Some(arbitration) = &self.parts.arbitration else { return Vec::new() };
+        let state = arbitration.state.lock();
+        state.watch.known().iter().flat_map(|record| record.ancestors.clusters()).collect()
     }
 
     /// Returns a readable explanation if the arbiter is the reason why this node serves nothing. The text begins with

@@ -61,6 +61,11 @@ impl Descent {
         self.0.iter().find(|(it, _)| *it == lineage).map(|(_, time)| *time)
     }
 
+    /// Returns the cluster of each lineage, beginning with the latest.
+    pub fn clusters(&self) -> impl Iterator<Item = ClusterId> {
+        self.0.iter().map(|(lineage, _)| lineage.cluster)
+    }
+
     /// Returns a lineage with its ancestors. Empty if it is not listed.
     fn starting_at(&self, lineage: Lineage) -> Self {
         Self(self.0.iter().copied().skip_while(|(it, _)| *it != lineage).collect())

@@ -170,16 +170,17 @@ impl ProgramNames {
         self.work.keys().any(|name| self.is_new_work(name, had))
     }
 
+    /// Returns whether this program declares that it has renamed or removed a singleton, job or set.
+    pub fn has_retired(&self, name: &str) -> bool {
+        self.removed.contains(name) || self.work.values().flatten().any(|former| former == name)
+    }
+
     /// Checks that this program doesn't leave the progress of a singleton, job or set behind.
     ///
     /// # Errors
     /// The program looks as if it had renamed one.
     pub fn check_work(&self, history: &WorkHistory) -> Result<(), Misreading> {
-        let is_declared = |name: &String| {
-            self.removed.contains(name)
-                || self.work.contains_key(name)
-                || self.work.values().any(|former| former.contains(name))
-        };
+        let is_declared = |name: &String| self.work.contains_key(name) || self.has_retired(name);
         let missing: Vec<String> = history.stored.iter().filter(|name| !is_declared(name)).cloned().collect();
         let new = self.work.keys().filter(|name| self.is_new_work(name, &history.had));
         let new: Vec<String> = new.cloned().collect();

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use super::carry::{Carrier, Place, UNCLEAR};
+use super::carry::{Carrier, Place};
 use super::compare::find_unknown;
 use super::origins::{Origins, Site};
 use super::{Rewrite, encode_checked};
@@ -76,9 +76,7 @@ pub fn keep_unknown_in(places: &[SeparateValue<'_>]) -> Result<Vec<Option<Vec<u8
     for (trees, values) in all.iter().zip(added) {
         values.iter().try_for_each(|value| follow(value, trees.site, &mut origins))?;
     }
-    if !origins.are_certain(&all) {
-        return Err(Error::new(UNCLEAR));
-    }
+    origins.check_certain(&all)?;
     let encode = |(place, trees): (&SeparateValue<'_>, &Trees)| match (place.outcome, &trees.changed) {
         (SeparateOutcome::Written(bytes), Some(tree)) if tree.seal() => {
             encode_checked(tree, bytes.to_vec(), place.rewrite).map(Some)

@@ -1,11 +1,13 @@
 //! Traces each value that is new in its place back to the value that it came from, so that unknown data can follow it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::carry::UNCLEAR;
 use super::lists::{CANDIDATES_MAX, id};
 use super::moves::{Container, SeparateOutcome, SeparateValue, Trees};
 use crate::SortedMap;
+use crate::encoding::Error;
 use crate::encoding::tree::{Form, Value};
 
 /// Identity of a separately stored value.
@@ -129,20 +131,24 @@ impl Origins {
         Some(Arc::clone(&origin.value))
     }
 
-    /// Returns false if unknown data may be lost or at the wrong value, after all new values were taken.
-    pub(super) fn are_certain(&self, all: &[Trees]) -> bool {
-        let mut vanished = BTreeSet::new();
+    /// Fails if unknown data may be lost or at the wrong value, after all new values were taken.
+    pub(super) fn check_certain(&self, all: &[Trees]) -> Result<(), Error> {
+        let mut vanished = BTreeMap::new();
         for known in all.iter().flat_map(|trees| &trees.known) {
             known.walk(&mut |value| {
                 let is_removed = id(value).is_some_and(|id| !self.unexplained_ids.contains(&id));
                 if value.has_fields() && value.has_unknown_content() && !value.is_carried() && !is_removed {
-                    vanished.insert(names_of(value));
+                    vanished.insert(names_of(value), Arc::clone(value));
                 }
             });
         }
 
         let may_be_edited = |old: &Vec<u64>| self.unexplained.iter().any(|new| may_have_one_type(old, new));
-        self.by_content.values().all(Twins::are_certain) && !vanished.iter().any(may_be_edited)
+        if let Some((_, value)) = vanished.iter().find(|(names, _)| may_be_edited(names)) {
+            let fields: Vec<&str> = value.children.iter().map(|field| field.field_name()).collect();
+            return Err(Error::new(format_args!("{UNCLEAR}; its known fields are {}", fields.join(", "))));
+        }
+        if self.by_content.values().all(Twins::are_certain) { Ok(()) } else { Err(Error::new(UNCLEAR)) }
     }
 }
 

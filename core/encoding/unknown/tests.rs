@@ -124,13 +124,16 @@ struct OldLine {
 #[test]
 fn a_struct_with_an_id_keeps_its_fields_wherever_it_moves() {
     let line = |id: u8, count: u32, note: &str| json!({ "id": id, "count": count, "note": note });
-    let stored = (vec![line(1, 1, "a"), line(2, 1, "b"), line(3, 1, "c")], Json::Null);
+    let stored = (vec![line(1, 1, "a"), line(2, 1, "b"), line(3, 1, "c")], None::<Json>);
     let changed = changed_by(&stored, |(lines, done): &mut (Vec<OldLine>, Option<OldLine>)| {
         *done = Some(OldLine { count: 9, ..lines.remove(0) });
         lines[0].count = 5;
         lines[1] = OldLine { id: 4, count: 1 };
     });
-    assert_eq!(changed.unwrap(), (vec![line(2, 5, "b"), json!({ "id": 4, "count": 1 })], line(1, 9, "a")));
+    assert_eq!(
+        changed.unwrap(),
+        (vec![line(2, 5, "b"), json!({ "id": 4, "count": 1 })], Some(line(1, 9, "a")))
+    );
 }
 
 #[test]
@@ -161,7 +164,7 @@ fn a_new_struct_never_inherits_the_fields_of_a_removed_one() {
     // All empty structs are equal, so that shows no move.
     let empty = BTreeMap::from([(1, item("", 0, "coupon"))]);
     assert_unclear(changed_by(&empty, |old: &mut BTreeMap<u8, OldItem>| {
-        *old = [(2, old[&1].clone())].into()
+        *old = [(2, old[&1].clone())].into();
     }));
 }
 

@@ -69,6 +69,9 @@ pub enum Step {
     Drop(Vec<(MessageLocation, Number)>),
     /// Resumes the entity that was paused with this token. The reply is `None`.
     Release(u64),
+    /// As `Drop`, for a deletion: it also drops the messages that others have sent to the entity, which would create it again.
+    /// Version 0.2.0 rejects this step.
+    DropAll(Vec<(MessageLocation, Number)>),
 }
 
 /// What a backup proves about an entity's messages.
@@ -199,6 +202,16 @@ impl Found {
         self.partition.and_then(|source| marks.get(&source)).is_some_and(|mark| self.number <= *mark)
     }
 
+    /// Returns whether the message can still be dropped, as its fate. `is_taken` is true if a handler has it.
+    pub const fn fate_if_unwanted(&self, is_taken: bool) -> Fate {
+        // The receiver of a message in an outbox may accept it at any moment.
+        if is_taken || matches!(self.location, MessageLocation::Outbox(_)) {
+            Fate::InFlight
+        } else {
+            Fate::RolledBack
+        }
+    }
+
     fn route(&self) -> (&str, &str) {
         (&self.sender, &self.receiver)
     }
@@ -230,12 +243,7 @@ impl InBackup {
         if found.id.is_none() || !self.is_complete || self.receivers_without_id.contains(&found.receiver) {
             return Fate::Unknown;
         }
-        // The receiver of a message in an outbox may accept it at any moment.
-        if is_taken || matches!(found.location, MessageLocation::Outbox(_)) {
-            Fate::InFlight
-        } else {
-            Fate::RolledBack
-        }
+        found.fate_if_unwanted(is_taken)
     }
 
     /// Returns those of the backup's `messages` that are not among the `waiting` ones. `has_all` is true if no other

@@ -20,7 +20,7 @@ pub(super) fn sent_messages(table: &Table, entity: &str, step: &Step) -> Result<
     let mut all = Vec::new();
     match step {
         Step::Release(_) => {}
-        Step::Drop(slots) => {
+        Step::Drop(slots) | Step::DropAll(slots) => {
             for &(location, number) in slots {
                 let Some(row) = table.item(location.collection(), &location.key(number))? else { continue };
                 all.push((

@@ -67,6 +67,9 @@ pub(crate) fn open(
         begun.push(index.collection());
     }
     rows.push(if all.is_empty() { Row::deletion(STAMP) } else { stamp.to_row() });
+    if all.is_empty() && matches!(table.item(MARKS, CHECKS), Ok(Some(_))) {
+        rows.push(Row::deletion(CHECKS));
+    }
     rows.extend(removed.iter().map(|index| Row::deletion(&IndexProgress::key_of(*index))));
 
     let inherited = previous.map(|previous| checked_by_own_build(partition, &previous)).unwrap_or_default();

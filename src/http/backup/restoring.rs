@@ -332,6 +332,10 @@ async fn restore_child(
     let (spec, value) = record.spec();
     let known = node.names().child_kinds();
     if !known.contains(&spec.kind) {
+        // Its saved state is restored all the same, and a renamed singleton inherits that.
+        if node.runtime().program_names().has_retired(&name.to_string()) {
+            return Ok((text_of(name.as_bytes()), PresentValue::Same, false));
+        }
         // This check also applies if records are only counted, so that the problem is found before anything is written.
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }

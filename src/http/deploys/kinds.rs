@@ -10,7 +10,7 @@ use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::query;
 use crate::http::workers::calls::segment;
-use crate::node::deploys::rewrites::Unknown;
+use crate::stored_state::rewriting::Unknown;
 
 pub(crate) async fn remove(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     app.node.admin().delete_kind(&segment(&uri, 2)?).await?;

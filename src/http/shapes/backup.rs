@@ -126,6 +126,16 @@ pub struct BackupNames {
     pub program_names: ProgramNames,
 }
 
+/// An additional field in the response to `GET /backup`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct EarlierIds {
+    /// The ids that this cluster had before all its nodes stopped, and new ones took its data over from the arbiter.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_ids: Vec<String>,
+}
+
 /// An additional field in the response to `GET /restore`, and the body of `PUT /restore/missing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -4,7 +4,8 @@ use super::admin::Admin;
 use crate::audit;
 use crate::error::Result;
 use crate::node::deploys::removed_kinds;
-use crate::node::deploys::rewrites::{self, Unknown};
+use crate::node::deploys::rewrites;
+use crate::stored_state::rewriting::Unknown;
 
 /// # Removed kinds and fields
 impl Admin<'_> {
@@ -45,8 +46,8 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// If the program has no such kind, the cluster's version is below 0.3.0, or a restore is unfinished, nothing changed.
-    /// After any other error, some values may be rewritten. It is safe to call the method again.
+    /// If the program has no such kind, the cluster's version is below 0.3.0, or a deploy or a restore is unfinished,
+    /// nothing changed. After any other error, some values may be rewritten. It is safe to call the method again.
     pub async fn rewrite_kind(self, kind: &str, unknown: Unknown) -> Result<u64> {
         let rewritten = rewrites::rewrite(self.node, kind, unknown).await;
         audit::record_program_call(

@@ -11,7 +11,7 @@ use tumen_core::cluster::backup::restore::Confirm;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::backup::one_entity::{Fate, Found, Listing, RESTORE_ONE, Step, merge};
 use tumen_core::entities::handlers::origin;
-use tumen_core::entities::messages::{MessageLocation, Number};
+use tumen_core::entities::messages::Number;
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
@@ -33,7 +33,7 @@ const HELD_FOR_CALLS: u32 = 3;
 const DROPPED_AT_ONCE: usize = 1024;
 
 /// An entity as a backup has it, and the operator's options. A deletion is the restore of a [record](EntityRecord::deletion) that
-/// has nothing, so all messages of the entity count as rolled back.
+/// has nothing, and all messages from and to the entity count as rolled back.
 pub(crate) struct Request {
     pub(crate) record: EntityRecord,
     pub(crate) items: Vec<Bytes>,
@@ -71,17 +71,6 @@ pub(crate) enum Restored {
     NeedsChoice,
     /// Nothing changed, because the request has no [`OverdueChoice`] for the schedules with these names.
     NeedsOverdueChoice(Vec<String>),
-}
-
-impl Request {
-    /// Returns whether a message is delayed or dead, and would outlive the entity that this request deletes. One that is
-    /// addressed to the entity would create it again.
-    pub(crate) fn strands(&self, message: &Found) -> bool {
-        let is_parked = matches!(message.location, MessageLocation::Delayed(_) | MessageLocation::Dead);
-        let is_dropped = matches!(message.fate, Fate::Dropped | Fate::DroppedAfterAttempt);
-        let is_own = [&*message.sender, &message.receiver].contains(&self.record.id());
-        self.record.is_deletion() && is_parked && is_own && !is_dropped
-    }
 }
 
 pub(crate) struct EntityRestoreOutcome {
@@ -134,6 +123,7 @@ impl Restorer {
 
     /// `None`: the hold has not lasted, so the listings may be missing letters. None was dropped.
     async fn attempt(&self, request: &Request, token: u64) -> Result<Option<Restored>> {
+        let is_deletion = request.record.is_deletion();
         let own = self.own_partition()?;
         let within = self.partitions.call_options().within * HELD_FOR_CALLS;
         let first = if request.is_check { Step::Search } else { Step::Hold { token, within } };
@@ -162,7 +152,7 @@ impl Restorer {
             let Some(returned) = self.ask(own, Step::Search).await? else { return Ok(None) };
             let is_partial = returned.is_truncated || !unanswered.is_empty();
             listings.push((own.index, returned));
-            if is_partial || merge(&listings).iter().any(|it| it.fate.needs_choice() || request.strands(it)) {
+            if is_partial || merge(&listings).iter().any(|it| is_deletion || it.fate.needs_choice()) {
                 return Ok(Some(Restored::NeedsChoice));
             }
             listings.pop();
@@ -186,7 +176,7 @@ impl Restorer {
 
         let mut messages = merge(&listings);
         if request.choice == Some(Choice::Drop) && !request.is_check {
-            self.drop_rolled_back(&mut messages).await;
+            self.drop_unwanted(&mut messages, is_deletion).await;
         }
         messages.extend(self.backup.missing_from(&request.sent_messages, &messages, unanswered.is_empty()));
         let outcome =
@@ -242,19 +232,21 @@ impl Restorer {
         (parts, schedules)
     }
 
-    async fn drop_rolled_back(&self, messages: &mut [Found]) {
+    async fn drop_unwanted(&self, messages: &mut [Found], is_deletion: bool) {
         let mut unwanted = BTreeMap::<u32, Vec<&mut Found>>::new();
-        for message in messages.iter_mut().filter(|it| it.fate == Fate::RolledBack) {
+        for message in messages.iter_mut().filter(|it| is_deletion || it.fate == Fate::RolledBack) {
             unwanted.entry(message.partition.unwrap_or_default()).or_default().push(message);
         }
-        let drops: Vec<_> = unwanted.into_iter().map(|(index, all)| self.drop_in(index, all)).collect();
+        let drops: Vec<_> =
+            unwanted.into_iter().map(|(index, all)| self.drop_in(index, all, is_deletion)).collect();
         task::join_all(drops).await;
     }
 
-    async fn drop_in(&self, index: u32, mut messages: Vec<&mut Found>) {
+    async fn drop_in(&self, index: u32, mut messages: Vec<&mut Found>, is_deletion: bool) {
         for chunk in messages.chunks_mut(DROPPED_AT_ONCE) {
             let places = chunk.iter().map(|it| (it.location, it.number)).collect();
-            let dropped = self.drop_once(PartitionId::user(index), places).await;
+            let step = if is_deletion { Step::DropAll(places) } else { Step::Drop(places) };
+            let dropped = self.drop_once(PartitionId::user(index), step).await;
             for message in chunk {
                 message.fate = match &dropped {
                     Some(dropped) => dropped.get(&message.number).copied().unwrap_or(Fate::InFlight),
@@ -265,14 +257,10 @@ impl Restorer {
     }
 
     /// Returns the letters that are durably dropped. `None`: the outcome is unknown.
-    async fn drop_once(
-        &self,
-        partition: PartitionId,
-        all: Vec<(MessageLocation, Number)>,
-    ) -> Option<BTreeMap<Number, Fate>> {
+    async fn drop_once(&self, partition: PartitionId, step: Step) -> Option<BTreeMap<Number, Fate>> {
         // This request is not idempotent: a second one could not tell a dropped letter from a delivered one.
         let options = self.partitions.call_options();
-        let body = self.encode(Step::Drop(all)).ok()?;
+        let body = self.encode(step).ok()?;
         let position = Mutex::default();
         let router = self.partitions.runtime().router();
         let reply =

@@ -16,10 +16,8 @@ pub(crate) struct ProgramTypes(Vec<(Root, TypeForm)>);
 
 /// What a root consists of.
 pub(crate) enum TypeForm {
-    /// A type whose values are stored.
+    /// A type whose values are stored, or sent between versions.
     Stored(TypeProbe),
-    /// A type whose values are sent. A new required field then fails only the calls that don't have it.
-    Sent(TypeProbe),
     /// The parameters of a child's `start`.
     Parameters(Vec<ParameterType>),
 }
@@ -41,7 +39,7 @@ impl ProgramTypes {
     pub(crate) fn add_messages(&mut self, owner: &Owner, entries: &[MessageEntry]) {
         for entry in entries.iter().filter(|entry| entry.id == MessageId::of(entry.name)) {
             if let Some(probe) = entry.probe {
-                self.add(owner, entry.name, Usage::Message, TypeForm::Sent(probe));
+                self.add(owner, entry.name, Usage::Message, TypeForm::Stored(probe));
             }
         }
     }
@@ -60,7 +58,6 @@ impl ProgramTypes {
             let is_stored = root.usage != Usage::Arguments || !declared.iter().any(is_declared);
             let trace = match form {
                 TypeForm::Stored(probe) => probe.trace(is_stored),
-                TypeForm::Sent(probe) => probe.trace(false),
                 TypeForm::Parameters(parameters) => Trace::of_parameters(parameters, is_stored),
             };
 

@@ -1,7 +1,6 @@
 //! Writes all stored values of a kind again, as this program's types write them. That erases the fields that they skip.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
 use tumen_core::cluster::deploys::programs::PartitionKind;
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -14,18 +13,10 @@ use tumen_core::{Kind, PartitionId};
 use crate::error::{Error, Result};
 use crate::message::backup::encode_backup;
 use crate::node::handle::Node;
+use crate::stored_state::rewriting::Unknown;
 
 /// Number of partitions whose workers log their states concurrently.
 const CONCURRENCY: usize = 4;
-
-/// What a [rewrite](crate::Admin::rewrite_kind) does with the fields and variants that the running version doesn't know.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unknown {
-    /// They stay stored. A replicated worker that has any can't be rewritten.
-    Keep,
-    /// They are erased permanently. An unknown variant becomes the `#[serde(other)]` variant.
-    Drop,
-}
 
 /// Returns the type of the message that rewrites a worker's state. It contains an [`Unknown`].
 pub(crate) fn rewrite_id(kind: &str) -> MessageId {
@@ -53,6 +44,8 @@ pub(crate) async fn rewrite(node: &Node, name: &str, unknown: Unknown) -> Result
         )));
     }
 
+    check_one_release(node, &snapshot).await?;
+
     let mut count = 0;
     if is_entity {
         count += node.entity_parts().rewrite(name, unknown).await?;
@@ -61,6 +54,20 @@ pub(crate) async fn rewrite(node: &Node, name: &str, unknown: Unknown) -> Result
         count += rewrite_worker(node, &snapshot, &kind, unknown).await?;
     }
     Ok(count)
+}
+
+/// Each primary writes its own program's fields, so a previous release would keep those that the rewrite is meant to erase.
+async fn check_one_release(node: &Node, snapshot: &Snapshot) -> Result<()> {
+    let programs = node.declarations().collect().await;
+    let hosts_data = |boot| snapshot.members.iter().any(|it| it.id() == boot && it.info.weight > 0);
+    let mut releases = programs.known.iter().filter(|it| hosts_data(&it.boot)).map(|it| it.release);
+    let first = releases.next();
+    if programs.are_complete() && releases.all(|release| Some(release) == first) {
+        return Ok(());
+    }
+    Err(Error::runtime_rejection(
+        "the nodes don't all run one build of the program, or one doesn't respond; nothing changed; finish the deploy first",
+    ))
 }
 
 async fn rewrite_worker(node: &Node, snapshot: &Snapshot, kind: &Kind, unknown: Unknown) -> Result<u64> {

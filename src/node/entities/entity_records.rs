@@ -24,13 +24,12 @@ use tumen_entities::EntityKinds;
 use tumen_entities::ReadStateError;
 
 use crate::collections::entity_copy::EntityCopy;
-use crate::entity::rewrite::RewritePage;
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::backup::entity_export::{EntityCopies, read_record};
-use crate::node::deploys::rewrites::Unknown;
 use crate::node::membership::unavailability::Explained;
 use crate::node::workers::partition_client::PartitionClient;
+use crate::stored_state::rewriting::{RewritePage, Unknown};
 
 /// Number of partitions to which requests are sent concurrently.
 const CONCURRENCY: usize = 64;

@@ -12,11 +12,11 @@ use super::waiting_queries::WaitingQueries;
 use crate::entity_kinds::OwnKinds;
 use crate::error::Result;
 use crate::node::backup::entity_export::EntityCopies;
-use crate::node::deploys::rewrites::Unknown;
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::messages::client::MessageClient;
 use crate::node::workers::message_names::MessageSender;
 use crate::node::workers::partition_client::PartitionClient;
+use crate::stored_state::rewriting::Unknown;
 
 /// The clients of entities, and of their events, messages and indexes.
 pub(crate) struct EntityParts {

@@ -239,10 +239,9 @@ async fn unknown_data_follows_a_job_between_any_two_places() {
 async fn a_job_that_changes_on_its_way_is_recognised_or_rejected() {
     let cases = || pairs_of_places().map(|(from, to)| case(&[from], &[Take(from), Grow, Put(to)]));
     assert_eq!(refused_of(cases(), with_id).await, NONE);
-    // Only a key of the map identifies a job without an id.
-    let under_one_key = 2;
+    // A job without an id could be a new one, even if it returns to the key from which it was removed.
     for job in [with_name, bare] {
-        assert_eq!(refused_of(cases(), job).await.len(), cases().count() - under_one_key);
+        assert_eq!(refused_of(cases(), job).await.len(), cases().count());
     }
 }
 

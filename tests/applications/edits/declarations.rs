@@ -12,6 +12,7 @@ use tumen::testing::{TestCluster, TestClusterBuilder};
 
 use super::{Outcome, declaring, removals_in, report, try_restart};
 use crate::SECOND;
+use crate::singletons::application::Backup;
 
 /// The jobs that have started without a saved state: what they do, and their name.
 type FreshStarts = Arc<Mutex<BTreeSet<(&'static str, &'static str)>>>;
@@ -164,4 +165,28 @@ async fn a_worker_with_data_does_not_become_a_plain_one() {
         report(&format!("Worker unreplicated {storage}"), &outcome, &mut failures);
     }
     assert_eq!(failures, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_backup_gives_a_renamed_job_its_state_and_omits_a_removed_one() {
+    let starts = FreshStarts::default();
+    let program = |jobs: Jobs| {
+        let starts = Arc::clone(&starts);
+        move |node| with_jobs(node, jobs, &starts)
+    };
+    let before = program(&[("tickets", "tickets"), ("mail", "mail")]);
+    let cluster = TestCluster::new(1).seed(1).disks().start(before).await;
+    sleep(SECOND).await;
+    let backup = Backup::take(&cluster).await;
+    drop(cluster);
+
+    let after = program(&[("tickets", "issues")]);
+    let after = move |node| after(node).renamed_singleton("tickets", "issues").removed("mail");
+    let cluster =
+        TestCluster::new(1).seed(1).disks().start(move |node| after(node).await_restore(true)).await;
+    backup.restore(&cluster).await;
+    sleep(6 * SECOND).await;
+
+    assert!(cluster.node(0).lookup("issues").unwrap().is_some());
+    assert_eq!(*starts.lock(), BTreeSet::from([("tickets", "tickets"), ("mail", "mail")]));
 }

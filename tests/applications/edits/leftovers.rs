@@ -25,7 +25,7 @@ macro_rules! shop {
 
             #[derive(Default, Serialize, Deserialize)]
             #[serde(default)]
-            struct Cart { items: u32, $($fields)* }
+            pub(super) struct Cart { items: u32, $($fields)* }
 
             #[derive(Serialize, Deserialize)]
             pub(super) enum Change {
@@ -117,7 +117,6 @@ macro_rules! hotel {
 hotel!(with_passports { passport: String, room: u32 });
 hotel!(erasing {
     #[serde(skip_serializing)]
-    #[expect(dead_code, reason = "it is declared only to erase it")]
     passport: String,
 });
 
@@ -128,10 +127,12 @@ async fn a_rewrite_erases_removed_fields_from_states_and_items_and_runs_no_hook(
     for (key, stays) in [("ann", 600), ("bob", 0)] {
         cluster.node(0).entity::<with_passports::Guest>(key).fill(fields.clone(), stays).await.unwrap();
     }
-    deploy(&cluster, |node| {
-        node.register::<erasing::Guest>().removed("guest.room").removed("guest.stays.room")
-    })
-    .await;
+    cluster
+        .deploy(|node| node.register::<erasing::Guest>().removed("guest.room").removed("guest.stays.room"));
+    cluster.restart(1).await;
+    cluster.settle().await;
+    assert_fails(cluster.node(1).admin().rewrite_kind("guest", Unknown::Keep).await, "finish the deploy");
+    cluster.rolling_restart().await;
     let activations = ACTIVATIONS.load(Ordering::Relaxed);
 
     for (query, rooms) in [("", 601), ("?drop_unknown_fields=true", 0)] {

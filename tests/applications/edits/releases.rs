@@ -110,3 +110,62 @@ fn a_test_finds_the_same_mistakes_without_a_cluster() {
         }
     }
 }
+
+macro_rules! counter {
+    ($name:ident, $($method:tt)*) => {
+        #[derive(Default, Serialize, Deserialize)]
+        struct $name(u32);
+
+        #[tumen::entity("counter")]
+        impl $name {
+            $($method)*
+        }
+    };
+}
+
+counter!(
+    Adding,
+    fn add(&mut self) {
+        self.0 += 1;
+    }
+);
+counter!(
+    AddingAny,
+    fn add(&mut self, amount: u32) {
+        self.0 += amount;
+    }
+);
+counter!(
+    Increasing,
+    fn increase(&mut self) {
+        self.0 += 1;
+    }
+);
+counter!(
+    StillAdding,
+    #[was(add)]
+    fn increase(&mut self) {
+        self.0 += 1;
+    }
+);
+
+#[test]
+fn a_test_finds_a_renamed_method_and_a_new_parameter_without_a_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("names.json");
+    let check = |program: Program| {
+        let checked = catch_unwind(|| assert_names(program, &file));
+        checked.err().map(|panic| *panic.downcast::<String>().unwrap()).unwrap_or_default()
+    };
+
+    // With the variable CI, the check writes no file.
+    if std::env::var_os("CI").is_some() {
+        return assert!(check(Builder::register::<Adding>).contains("is not up to date"));
+    }
+    assert_eq!(check(Builder::register::<Adding>), "");
+    assert!(check(Builder::register::<AddingAny>).contains("`counter.add.amount` is new"));
+    assert!(check(Builder::register::<Increasing>).contains("`#[was(add)]`"));
+    assert_eq!(check(Builder::register::<StillAdding>), "");
+    assert_eq!(check(|node| node.register::<Increasing>().removed("counter.add")), "");
+    assert_eq!(check(Builder::register::<Increasing>), "");
+}

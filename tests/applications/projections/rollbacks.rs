@@ -177,5 +177,5 @@ async fn the_guide_warns_that_positions_exceed_the_integers_of_javascript() {
 
     let (position, _) = database.batches("ann")[0][0];
     assert!(position > 1 << 53, "{position}");
-    assert!(include_str!("../../../docs/guide/projections.md").contains("`position.to_string()`"));
+    assert!(include_str!("../../../docs/guide/projections.md").contains("`position_text()`"));
 }

@@ -46,6 +46,8 @@ fn the_backup_of_staging_replaces_the_shop_only_when_confirmed_and_leaves_a_copy
     let names = format!("the cluster staging ({staging_id}), but this is the cluster shop ({shop_id})");
     for options in [
         &["--replace"][..],
+        &[],
+        &["--replace", "--dry-run"],
         &["--replace", "--yes"],
         &["--replace", "--yes", "--from-cluster", &shop_id],
         &["--overwrite", "--drop-messages", "--yes"],

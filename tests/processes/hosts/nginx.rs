@@ -62,8 +62,11 @@ fn a_visitor_gets_only_the_probes_and_the_public_routes() {
         return;
     }
     assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let folder = tempfile::tempdir().unwrap();
+    let state_dir = folder.path().join("state");
     let builder = Node::builder("shop", "node-1").memory_only(true).http("127.0.0.1:8101");
     let builder = builder
+        .set("state_dir", state_dir.to_str().unwrap())
         .kv()
         .register::<Account>()
         .routes(Router::new().route("/api/welcome", get("welcome")))
@@ -72,7 +75,6 @@ fn a_visitor_gets_only_the_probes_and_the_public_routes() {
     let node = runtime.block_on(builder.start()).unwrap();
     runtime.block_on(node.ready()).unwrap();
 
-    let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("nginx.conf"), CONFIGURATION).unwrap();
     let mut nginx = Command::new("nginx");
     let mut nginx =
@@ -89,9 +91,7 @@ fn a_visitor_gets_only_the_probes_and_the_public_routes() {
     let account = node.entity::<Account>("ann");
     assert_eq!(runtime.block_on(async { account.balance().await }).unwrap(), 0);
 
-    // The node is in this process, so the command needs this process's state directory.
-    let state_home = std::env::var_os("XDG_STATE_HOME").unwrap();
-    let token = bare().env("XDG_STATE_HOME", state_home).arg("token").output().unwrap().stdout;
+    let token = bare().env("TUMEN_STATE_DIR", state_dir).arg("token").output().unwrap().stdout;
     let authorization = format!("authorization: Bearer {}\r\n", String::from_utf8(token).unwrap().trim());
     for (method, path, body) in REQUESTS {
         let response = ask(proxy, method, path, &authorization, body.as_bytes());

@@ -209,14 +209,14 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     let begin = scope.begin(&archive.manifest.name(), &source_of(&archive), args);
     let continues = check_unfinished(client, &begin, args)?;
+    let target = Target::new(client, &archive, &begin, args)?;
+    target.check_origin()?;
     check_others(client, &archive, &files, &scope, begin.overwrite || continues)?;
     if args.overwrite && !args.drop_messages && !continues && files.iter().any(|file| has_entities(file)) {
         check_no_messages(client)?;
     }
     let replacement = args.replace.then(|| Replacement::new(client, &archive, &hosted, args)).transpose()?;
     check_records(client, &archive, &files, &scope, args)?;
-    let target = Target::new(client, &archive, &begin, args)?;
-    target.check_origin()?;
 
     if args.dry_run {
         let waiting = WaitingWork::of(&archive, &files)?;

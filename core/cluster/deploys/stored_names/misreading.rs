@@ -56,7 +56,7 @@ impl Misreading {
     pub fn for_start(&self) -> String {
         format!(
             "this program would misread its cluster's data, so it doesn't start; no data was changed. {self} If you \
-             don't need the data, stop all nodes and start with empty data directories"
+             don't need the data, stop all nodes and start with empty data directories, and an empty arbiter if you have one"
         )
     }
 }
@@ -81,7 +81,7 @@ impl fmt::Display for Finding {
             ),
             Self::Name(Difference::Required, path) => write!(
                 f,
-                "`{path}` is new, so stored values don't have it. Give it `#[serde(default)]` or, if it is a \
+                "`{path}` is new, so stored values and the previous version's calls don't have it. Give it `#[serde(default)]` or, if it is a \
                  parameter, `#[default]`."
             ),
             Self::Unreplicated(kind) => write!(
@@ -92,8 +92,8 @@ impl fmt::Display for Finding {
             Self::Work { missing, new } => write!(
                 f,
                 "The program doesn't declare `{}`, which has saved state or schedules, and `{}` would start from \
-                 nothing. If you renamed a job or a set, keep its old name, or use `renamed_singleton` for a \
-                 singleton. If you removed it, add `{}` to the builder.",
+                 nothing. If you renamed it, keep its old name, or use `renamed_singleton` unless it has \
+                 shards. If you removed it, add `{}` to the builder.",
                 missing.join("` and `"),
                 new.join("` and `"),
                 missing.iter().map(|name| format!(".removed({name:?})")).collect::<String>(),

@@ -74,6 +74,11 @@ impl NameRecord {
         self.types.keys()
     }
 
+    /// Removes the roots for which the function returns false. Only a record that is never merged stays without them.
+    pub fn retain(&mut self, is_kept: impl Fn(&Root) -> bool) {
+        self.types.retain(|root, _| is_kept(root));
+    }
+
     pub(super) fn current(&self, root: &Root) -> impl Iterator<Item = &TypeNames> + use<'_> {
         self.types.get(root).into_iter().flat_map(|versions| &versions.current)
     }

@@ -76,7 +76,7 @@ fn each_other_parameter_is_accepted_or_rejected_by_its_name() {
         gssencmode=require host= hostaddr=db hostaddr=::1,::1 krbsrvname=a min_protocol_version=3.2 oauth_client_secret=a \
         passfile=a port=65536 port=1,2 replication=database require_auth=md5 requirepeer=a requiressl=a scram_client_key=a \
         service=a ssl=false ssl_max_protocol_version=TLSv1.1 sslcert=a sslcertmode=require sslcrl=a sslcrldir=a \
-        sslkeylogfile=a sslmode= sslnegotiation=direct sslpassword=a target_session_attrs=standby \
+        sslkeylogfile=a sslmode= sslnegotiation=direct&sslmode=prefer sslpassword=a target_session_attrs=standby \
         target_session_attrs=prefer-standby";
     for pair in rejected.split(' ') {
         let (name, _) = pair.split_once('=').unwrap();

@@ -22,7 +22,11 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     let mut found = Vec::new();
     if let Some(held) = effects::held(client)? {
         let advice = "`tumen effects list` shows them, and `tumen effects release` resumes them.";
-        found.push(Finding::new("effects_held", format!("At an operator's request, {held}."), advice));
+        found.push(Finding::new(
+            "effects_held",
+            format!("Because of a restore or an operator's request, {held}."),
+            advice,
+        ));
     }
 
     if let Some(reason) = cluster_health::reasons(client, "messages_stuck")?.pop() {

@@ -1,11 +1,10 @@
-//! Counts the memory of the changes that all replays of a node keep.
+//! Counts the memory of the changes that all replicated workers of a node keep for another version to replay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-
-use super::memory_of;
+use tumen_core::partitions::entry::Change;
 
 /// The count of one node. Cheap to clone.
 #[derive(Clone, Default)]
@@ -19,11 +18,11 @@ struct Counted {
 
 impl ReplayMemory {
     /// In bytes.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(super) fn copy(&self, change: &[u8]) -> Bytes {
+    pub(crate) fn copy(&self, change: &[u8]) -> Bytes {
         self.0.fetch_add(memory_of(change), Ordering::Relaxed);
         Bytes::from_owner(Counted { change: change.into(), memory: self.clone() })
     }
@@ -39,4 +38,9 @@ impl Drop for Counted {
     fn drop(&mut self) {
         self.memory.0.fetch_sub(memory_of(&self.change), Ordering::Relaxed);
     }
+}
+
+/// Returns the memory of a kept change, in bytes.
+pub(crate) const fn memory_of(change: &[u8]) -> usize {
+    size_of::<Change>() + change.len()
 }
