@@ -19,9 +19,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
-#[cfg(any(feature = "entities", feature = "http"))]
-use tumen_core::{ConfigVersion, Kind};
-use tumen_core::{Epoch, GroupId, PartitionId};
+use tumen_core::{ConfigVersion, Epoch, GroupId, Kind, PartitionId};
 
 use super::message_names::is_unknown_type;
 use super::partition::Partition;
@@ -176,7 +174,6 @@ impl PartitionClient {
     }
 
     /// Retries a write until a write quorum has it. In the mode `async` a failover could otherwise lose it.
-    #[cfg(any(feature = "entities", feature = "http"))]
     pub(crate) async fn write_durably(
         &self,
         kind: &Kind,
