@@ -5,10 +5,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use tumen_harness::node::bare;
 use tumen_harness::{Cluster, PATIENCE, check, hosts, wait_until};
 
-use super::{options, start};
+use super::{operator, options, start};
 
 const LEN: usize = 200_000;
 const WRITERS: usize = 6;
@@ -74,18 +73,13 @@ fn fills_restarts_and_resumes(mut cluster: Cluster, resource: &str, stored_min: 
     let keys = fill(&cluster);
     eprintln!("  {} MB were stored until the {resource} was full", keys.len() * LEN / 1_000_000);
     assert!(keys.len() * LEN >= stored_min);
-    let token = hosts::authorization().unwrap().replace("Bearer ", "");
-    let run = |command| {
-        let mut tumen = bare();
-        tumen.env("TUMEN_HTTP_TOKEN", &token).args([command, "--http", &cluster.node(0).http]);
-        String::from_utf8(tumen.output().unwrap().stdout).unwrap()
-    };
-    let doctor = run("doctor");
-    let status = run("status");
-    eprintln!("{doctor}{status}");
+    let doctor = operator(&cluster, &["doctor"]).output().unwrap();
     assert!(
-        doctor.contains(&format!("the {resource} of node-")) && status.contains(&format!("{resource} FULL"))
+        String::from_utf8_lossy(&doctor.stdout).contains(&format!("the {resource} of node-")),
+        "{doctor:?}"
     );
+    let status = operator(&cluster, &["status"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("{resource} FULL")), "{status:?}");
 
     (0..3).for_each(|number| cluster.kill9(number));
     cluster.start_all();

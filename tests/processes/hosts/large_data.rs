@@ -9,10 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
-use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Options, PATIENCE, check, hosts, wait_until};
 
-use super::{env_number, is_whole, options, start, time_until};
+use super::{env_number, is_whole, operator, options, start, time_until};
 use crate::table_files::value;
 
 const LEN: usize = 100_000;
@@ -201,17 +200,9 @@ fn capped_nodes_store_ten_times_their_memory_survive_a_kill_and_add_a_node() {
     let added = added.into_inner();
     print_sizes(&cluster, &format!("a node joined in {:.1?} during {added} writes", begun.elapsed()));
 
-    let token = hosts::authorization().unwrap().replace("Bearer ", "");
     let begun = Instant::now();
     wait_until("all replicas are equal", Duration::from_secs(300), || {
-        let mut tumen = bare();
-        tumen.env("TUMEN_HTTP_TOKEN", &token).args([
-            "partitions",
-            "--verify",
-            "--http",
-            &cluster.node(0).http,
-        ]);
-        let output = tumen.output().unwrap();
+        let output = operator(&cluster, &["partitions", "--verify"]).output().unwrap();
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         let verdict = printed.lines().last().unwrap_or_default();
         eprintln!("  verify after {:.1?}: {verdict}", begun.elapsed());

@@ -14,10 +14,12 @@ mod size;
 mod slow_links;
 mod writer;
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::history::{self, Load};
-use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Options, PATIENCE, check, hosts, serving_log, wait_until};
 
 /// Hosts with disks, in the mode `sync`.
 fn options() -> Options {
@@ -69,6 +71,14 @@ fn time_until(begun: Instant, within: Duration, mut holds: impl FnMut() -> bool)
         std::thread::sleep(Duration::from_millis(100));
     }
     Some(begun.elapsed())
+}
+
+/// Returns an operator's command for the first node. The token travels in plain text, because the network is the test's own.
+fn operator(cluster: &Cluster, arguments: &[&str]) -> Command {
+    let mut tumen = bare();
+    tumen.env("TUMEN_HTTP_TOKEN", hosts::authorization().unwrap().replace("Bearer ", ""));
+    tumen.args(arguments).args(["--http", &cluster.node(0).http, "--http-tls", "optional"]);
+    tumen
 }
 
 fn show(time: Option<Duration>) -> String {
