@@ -60,14 +60,15 @@ fn a_copy_whose_connection_dies_is_repeated() {
     let mut cluster = start();
     fill(&cluster);
     let added = cluster.add(&[0, 1, 2]);
-    // A bulk connection begins with `tumen`, and its ninth byte is 3. The first one that carries much is dropped.
+    // A bulk connection begins with `tumen`, and its ninth byte is 3. The first one that has carried 100 kB is
+    // dropped. A smaller limit would hit the handshake instead of a copy.
     cluster.hosts().run_on(
         added,
         "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }'
          nft 'add set ip wall bulk { type inet_service; flags dynamic; }'
          nft 'add set ip wall dead { type inet_service; flags dynamic; size 1; }'
          nft 'add rule ip wall in tcp dport 7100 @th,256,32 0x74756d65 @th,320,8 3 add @bulk { tcp sport }'
-         nft 'add rule ip wall in tcp sport @bulk ip length > 1400 add @dead { tcp sport }'
+         nft 'add rule ip wall in tcp sport @bulk ct original bytes > 100000 add @dead { tcp sport }'
          nft 'add rule ip wall in tcp sport @dead drop'",
     );
     copy_to(&mut cluster, added);
