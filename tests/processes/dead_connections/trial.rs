@@ -79,15 +79,21 @@ impl Outcome {
         if !self.has_kept_children {
             problems.push("a child has restarted".to_owned());
         }
-        let repeatable = self
-            .failures
-            .iter()
-            .filter(|(work, _)| matches!(work, Work::Calls | Work::Writes | Work::SlowWrites));
+
+        let mut unexpected: Vec<_> = self.failures.iter().collect();
+        unexpected.retain(|(work, _)| matches!(work, Work::Calls | Work::Writes | Work::SlowWrites));
         // A lease expires before its connection is replaced.
-        let may_carry_lease = matches!(self.lane, Lane::Control | Lane::Bypass);
-        let unexpected =
-            repeatable.filter(|(_, reason)| !(may_carry_lease && reason.contains(r#""no_quorum""#)));
-        problems.extend(unexpected.map(|(work, reason)| format!("{work:?} failed: {reason}")));
+        if matches!(self.lane, Lane::Control | Lane::Bypass) {
+            unexpected.retain(|(_, reason)| !reason.contains(r#""no_quorum""#));
+            // The node can't learn the outcome of a write that its own primary has begun. Its client has one write in flight.
+            let in_flight = unexpected
+                .iter()
+                .position(|(work, reason)| *work == Work::Writes && reason.contains(r#""timeout""#));
+            if let Some(index) = in_flight {
+                unexpected.remove(index);
+            }
+        }
+        problems.extend(unexpected.iter().map(|(work, reason)| format!("{work:?} failed: {reason}")));
         problems.dedup();
         problems
     }
