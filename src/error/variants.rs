@@ -125,9 +125,10 @@ pub enum Error {
         /// The [code](Error::code) of the error that the arbiter's failure caused, such as `no_quorum`.
         code: &'static str,
     },
-    /// The leader received the request but did not respond in time. It may still carry out the request.
+    /// The cluster did not complete the request in time, for example because its leader did not respond. It may still
+    /// carry out the request.
     #[error(
-        "the leader did not answer in time; it may still carry out the request, so check the result before you retry"
+        "the cluster did not complete the request in time; it may still carry out the request, so check the result before you retry"
     )]
     NoAnswer,
     /// This node is stopping or has stopped.

@@ -41,7 +41,8 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have
-    /// not taken over everything within 60 s. The drain continues.
+    /// not taken over everything within 60 s, for example because a child fails to start on all of them. The drain
+    /// continues, and [`Admin::drain_progress`] lists what it is waiting for.
     pub async fn drain_node(self, node: NodeName, leave: bool) -> Result<Version> {
         if !self.node.orders().is_member(&node) {
             return self.node.orders().request_departure(node, leave).await;

@@ -60,7 +60,7 @@ impl Incident<'_> {
                 switch.set(Fault::FailsQuickly, None);
                 self.cluster.advance(2 * SECOND).await;
                 switch.clear();
-                self.disturb(disturbance).await;
+                self.disturb(disturbance, None).await;
                 self.pass(120 * SECOND).await;
                 self.expect(None)?;
             }
@@ -73,7 +73,9 @@ impl Incident<'_> {
         self.pass(270 * SECOND).await;
         self.expect(Some(severity))?;
 
-        self.disturb(disturbance).await;
+        // A job counts as started only after it has run for 3 s.
+        let never_starts = sort == Sort::EndlessJob && outage == Outage::Lasting;
+        self.disturb(disturbance, never_starts.then(|| sort.kind())).await;
         // Stored failures and the shared streaks of crashes outlive a move. Other work has to fail again.
         let outlives =
             matches!(sort, Sort::ChildSchedule | Sort::ScheduledJob | Sort::Task | Sort::EndlessJob);
@@ -85,7 +87,8 @@ impl Incident<'_> {
         self.expect(None)
     }
 
-    async fn disturb(&self, disturbance: Disturbance) {
+    /// A drain waits until the node's children run elsewhere, so it times out if one of them `starts_nowhere`.
+    async fn disturb(&self, disturbance: Disturbance, starts_nowhere: Option<&str>) {
         let cluster = self.cluster;
         let host = cluster
             .any_node()
@@ -98,7 +101,15 @@ impl Incident<'_> {
             Disturbance::None => {}
             Disturbance::Move => {
                 let node = cluster.node(host);
-                node.admin().drain().await.unwrap();
+                let drained = node.admin().drain().await;
+                if let Some(job) = starts_nowhere {
+                    assert!(matches!(drained, Err(tumen::Error::NoAnswer)), "{drained:?}");
+                    let progress = node.admin().drain_progress(node.name()).await.unwrap();
+                    assert_eq!(progress.primaries, 0);
+                    assert!(progress.waits_for.iter().any(|it| it.contains(job)), "{progress:?}");
+                } else {
+                    drained.unwrap();
+                }
                 cluster.advance(10 * SECOND).await;
                 node.admin().undrain_node(node.name()).await.unwrap();
             }
